@@ -2,8 +2,10 @@
 //!
 //! DDL does not know its own timestamp before it commits. It therefore stores a provisional time far in the future,
 //! and lowers that time afterwards. A new table needs no second step, because it had no rows before its commit.
+//! Neither does an index whose commit writes no entries, because it is already complete.
 //!
-//! Invariant: the stored time of a changed table is not before the timestamp of the change.
+//! Invariant: the stored time of a changed table is not before the timestamp of the change. That of an index is not
+//! before the timestamp of the entries that its build has written.
 
 use super::layouts::{self, Cause};
 use crate::concurrency::snapshot_registry::{DefinitionTimes, Snapshot, TablePart};
@@ -118,10 +120,17 @@ fn cause(base: &Catalog, next: &Catalog, table: RelationId) -> Cause {
     }
 }
 
-/// Writes the times of a catalog change to its committing branch.
-pub(crate) async fn record_change(node: &NodeContext, home: &dyn Branch, base: &Catalog, next: &Catalog) -> Result<()> {
+/// Writes the times of a catalog change to its committing branch. Returns true if they need [`confirm_change`].
+/// `has_written` is true if the transaction has changed rows or index entries.
+pub(crate) async fn record_change(
+    node: &NodeContext,
+    home: &dyn Branch,
+    base: &Catalog,
+    next: &Catalog,
+    has_written: bool,
+) -> Result<bool> {
     if !super::are_available(node) {
-        return Ok(());
+        return Ok(false);
     }
     for (id, _) in base.tables().added_since(next.tables()) {
         for part in [TablePart::Rows, TablePart::Indexes, TablePart::Layout] {
@@ -132,7 +141,21 @@ pub(crate) async fn record_change(node: &NodeContext, home: &dyn Branch, base: &
     for (id, _) in next.tables().added_since(base.tables()) {
         Record { table: *id, part: TablePart::Rows, since: CommitTime::at(now), is_provisional: false }.write(home)?;
     }
-    for (table, part) in replaced_parts(base, next) {
+    let parts = replaced_parts(base, next);
+    if parts.is_empty() {
+        return Ok(false);
+    }
+    // The commit succeeds only if the table locks have excluded writers from this time on.
+    if !has_written
+        && parts.iter().all(|(_, part)| *part == TablePart::Indexes)
+        && let Ok(since) = super::now(node).await
+    {
+        for (table, part) in parts {
+            Record { table, part, since, is_provisional: false }.write(home)?;
+        }
+        return Ok(false);
+    }
+    for (table, part) in parts {
         if part == TablePart::Layout {
             // `home` may have an older snapshot.
             let previous: Option<Record> =
@@ -146,7 +169,7 @@ pub(crate) async fn record_change(node: &NodeContext, home: &dyn Branch, base: &
         Record { table, part, since: CommitTime::at(now + PROVISIONAL_LEAD_MICROS), is_provisional: true }
             .write(home)?;
     }
-    Ok(())
+    Ok(true)
 }
 
 /// Lowers the provisional times of a committed change. The caller must still hold its locks. `may_have_written` is true
@@ -157,16 +180,12 @@ pub(crate) async fn confirm_change(
     next: &Catalog,
     may_have_written: bool,
 ) -> Result<()> {
-    let parts = replaced_parts(base, next);
-    if parts.is_empty() || !super::are_available(node) {
-        return Ok(());
-    }
     delay_point("snapshot: before confirming the time of a definition").await;
     let since = super::now(node).await?;
     // Without a lease, the locks may no longer have excluded writers at that time.
     node.role.confirm_term().await?;
     let home = node.home.site.begin(BranchOptions { synchronous_commit: false, ..BranchOptions::default() }).await?;
-    for (table, part) in parts {
+    for (table, part) in replaced_parts(base, next) {
         Record { table, part, since, is_provisional: false }.write(&*home)?;
         if part == TablePart::Layout && !may_have_written {
             layouts::extend(&*home, base, table, since)?;

@@ -17,11 +17,10 @@ use super::capture::Capture;
 use super::catalog::CatalogView;
 use super::entrance::standby;
 use super::outcomes;
-use super::pending_catalog::CatalogOverlay;
+use super::pending_catalog::{CatalogOverlay, WrittenChange};
 use super::usage::Usage;
 use super::{Txn, commit_metrics, region_commit};
 use crate::coordinator::{self, CommitBranch, CommitPlan, Committed, OutcomeHook};
-use crate::metadata::persist::Purge;
 use crate::shared::change_log::{CommitTicket, records};
 use crate::shared::context::NodeContext;
 use crate::shared::serving::ServingGuard;
@@ -102,8 +101,8 @@ impl Committer<'_> {
             self.owner.release(ddl.filter(|_| outcome.is_err()));
             return outcome;
         }
-        let dropped = match self.prepare_catalog(&mut branches, ddl.as_ref(), ticket.as_ref()).await {
-            Ok(dropped) => dropped,
+        let written = match self.prepare_catalog(&mut branches, ddl.as_ref(), ticket.as_ref()).await {
+            Ok(written) => written,
             Err(error) => {
                 self.owner.release(ddl);
                 return Err(error);
@@ -112,7 +111,7 @@ impl Committer<'_> {
         let Some(txn) = self.owner.this.upgrade() else {
             return Err(Error::internal("transaction was dropped during its commit"));
         };
-        let finalizer = Box::new(CommitFinalizer { txn, ddl, dropped, ticket });
+        let finalizer = Box::new(CommitFinalizer { txn, ddl, written, ticket });
         if is_one_phase {
             // Use a separate task, so that a committed catalog is published even if the caller is cancelled.
             let task = task::spawn_unboxed(async move {
@@ -296,8 +295,9 @@ impl Committer<'_> {
         branches: &mut BranchList,
         ddl: Option<&CatalogOverlay>,
         ticket: Option<&CommitTicket>,
-    ) -> Result<Vec<Purge>> {
-        let Some(ddl) = ddl.filter(|ddl| ddl.has_changes()) else { return Ok(vec![]) };
+    ) -> Result<WrittenChange> {
+        let Some(ddl) = ddl.filter(|ddl| ddl.has_changes()) else { return Ok(WrittenChange::default()) };
+        let has_written = branches.iter().any(|(_, branch)| branch.has_writes());
         let home = self.node.home.site.participant();
         let branch = match branches.iter().find(|(p, _)| *p == home) {
             Some((_, branch)) => branch.clone(),
@@ -313,7 +313,7 @@ impl Committer<'_> {
         let effects = std::mem::take(&mut self.capture.state.lock().effects);
         let stamp = ticket.map(|ticket| ticket.stamp);
         Box::pin(records::write_change(self.node, &*branch, &ddl.shared, stamp, effects)).await?;
-        ddl.write(self.node, &*branch).await
+        ddl.write(self.node, &*branch, has_written).await
     }
 
     /// Converts the branches to the form that the coordinator needs.
@@ -370,19 +370,19 @@ async fn commit_one_phase(branches: BranchList, is_voter: impl Fn(&Arc<dyn Branc
 struct CommitFinalizer {
     txn: Arc<Txn>,
     ddl: Option<CatalogOverlay>,
-    dropped: Vec<Purge>,
+    written: WrittenChange,
     ticket: Option<CommitTicket>,
 }
 
 #[dyn_async]
 impl OutcomeHook for CommitFinalizer {
     async fn on_outcome(self: Box<Self>, committed: bool) {
-        let CommitFinalizer { txn, ddl, dropped, ticket } = *self;
+        let CommitFinalizer { txn, ddl, written, ticket } = *self;
         match ddl {
             Some(ddl) if committed => {
                 if ddl.has_changes() {
                     delay_point("commit: before publishing the catalog").await;
-                    ddl.publish(&txn.node, dropped).await;
+                    ddl.publish(&txn.node, written).await;
                 }
                 txn.release(None);
             }

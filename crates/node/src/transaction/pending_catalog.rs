@@ -45,6 +45,13 @@ pub(super) struct CatalogOverlay {
     lock: Arc<Mutex<Option<CatalogLockGuard>>>,
 }
 
+/// What the publication of a catalog needs to know about its commit.
+#[derive(Default)]
+pub(super) struct WrittenChange {
+    dropped: Vec<Purge>,
+    has_provisional_times: bool,
+}
+
 impl CatalogOverlay {
     /// Starts an overlay without changes.
     pub(super) fn new(base: Arc<IndexedCatalog>) -> Self {
@@ -208,14 +215,21 @@ impl CatalogOverlay {
     }
 
     /// Writes the new catalog, the replicas to purge and the positions of new sequences to the committing branch.
-    pub(super) async fn write(&self, node: &NodeContext, branch: &dyn Branch) -> Result<Vec<Purge>> {
+    /// `has_written` is true if the transaction has changed rows or index entries.
+    pub(super) async fn write(
+        &self,
+        node: &NodeContext,
+        branch: &dyn Branch,
+        has_written: bool,
+    ) -> Result<WrittenChange> {
         let catalog = &self.shared.catalog;
         // On a standalone server, `branch` may have an older snapshot, and may validate its reads.
         let newest = if node.role.term.is_none() { Some(node.home.branch().await?) } else { None };
         let stored = newest.as_deref().unwrap_or(branch);
         persist::write_catalog_change(persist::meta(stored)?, persist::meta(branch)?, &self.base, catalog)?;
         drop(newest);
-        Box::pin(definitions::record_change(node, branch, &self.base, catalog)).await?;
+        let has_provisional_times =
+            Box::pin(definitions::record_change(node, branch, &self.base, catalog, has_written)).await?;
         let replicas = changed_replicas(catalog, &self.base);
         let mut dropped: Vec<Purge> = changed_replicas(&self.base, catalog).difference(&replicas).copied().collect();
         // A discarded fragment may live on in another table: a rebuilt one, or the target of a transfer.
@@ -246,11 +260,12 @@ impl CatalogOverlay {
         for sequence in sequences_only_in(&self.base, catalog) {
             persist::remove(branch, &persist::sequence_key(sequence.id))?;
         }
-        Ok(dropped)
+        Ok(WrittenChange { dropped, has_provisional_times })
     }
 
     /// Publishes the committed catalog on all nodes.
-    pub(super) async fn publish(&self, node: &NodeContext, dropped: Vec<Purge>) {
+    pub(super) async fn publish(&self, node: &NodeContext, written: WrittenChange) {
+        let WrittenChange { dropped, has_provisional_times } = written;
         for sequence in sequences_only_in(&self.shared, &self.base) {
             match &node.role.term {
                 Some(_) => node.sequences.remove_counter(sequence.id),
@@ -267,6 +282,9 @@ impl CatalogOverlay {
         publish::apply_committed(node, self.shared.clone(), dropped.clone());
         delay_point("catalog: between the publication and the broadcast").await;
         node.catalog.broadcast_change(&self.base, &self.shared, dropped).await;
+        if !has_provisional_times {
+            return;
+        }
         // A client's transaction replaces a layout only to create a co-located table, which it may have dropped again.
         let may_have_written = self.spreads_parent() || !self.discarded.is_empty();
         if let Err(error) = definitions::confirm_change(node, &self.base, &self.shared, may_have_written).await {
