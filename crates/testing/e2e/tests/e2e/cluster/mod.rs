@@ -6,6 +6,7 @@
 
 mod bootstrap;
 mod commit_waits;
+mod ddl_costs;
 mod deadlocks;
 mod decisions;
 mod defaults;

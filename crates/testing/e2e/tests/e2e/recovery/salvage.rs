@@ -115,6 +115,11 @@ fn columns_are_defined_with_the_next_write() -> std::io::Result<()> {
     run(client, "UPDATE t SET a = 2");
     run(client, "BEGIN; UPDATE t SET a = a + 1; ALTER TABLE t ADD b int; UPDATE t SET b = 4; COMMIT");
     run(client, "UPDATE t SET a = a + 1");
+    // The groups need no names or new constraints, but must learn that a column may be NULL.
+    run(client, "ALTER TABLE t RENAME b TO c; ALTER TABLE t ADD CHECK (a > 0), ALTER a SET NOT NULL");
+    run(client, "ALTER TABLE t ADD required int NOT NULL DEFAULT 0; UPDATE t SET required = 1");
+    run(client, "ALTER TABLE t ALTER required DROP NOT NULL; UPDATE t SET required = NULL");
+    run(client, "ALTER TABLE t RENAME c TO b");
     run(client, "ALTER TABLE t ADD never_written int DEFAULT 5");
     // Node 3 has applied the last catalog once it has committed a later change.
     run(&mut connect(cluster.node(3)), "CREATE SCHEMA later");
@@ -122,7 +127,7 @@ fn columns_are_defined_with_the_next_write() -> std::io::Result<()> {
     [3, 1].into_iter().for_each(|id| cluster.kill(id));
 
     let (repository, _, output) = salvage(&cluster.node(3).data());
-    let query = "SELECT a, b, never_written, count(*) FROM t GROUP BY 1, 2, 3";
+    let query = "SELECT a, b, never_written, count(*) FROM t WHERE required IS NULL GROUP BY 1, 2, 3";
     assert_eq!(query_restored(&repository, query), ["4,4,5,30"], "{output}");
     Ok(())
 }
