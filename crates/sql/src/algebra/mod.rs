@@ -57,6 +57,7 @@ pub use nearness::{Nearness, VectorNearness};
 pub use needed::NeededColumns;
 pub use path::{Access, IndexRead, Path, ScanOrder, Searching};
 pub(crate) use prune::remove_unused_columns;
+pub use prune::remove_unused_deleted_values;
 pub use relation::*;
 pub use routine::*;
 pub use row_ids::{ReturnedId, RowIds};

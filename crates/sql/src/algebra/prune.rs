@@ -6,18 +6,25 @@
 
 use super::column_id::ColumnId;
 use super::implication::as_text;
-use super::{Expr, ExprKind, IndexKey, IndexKind, Join, JoinKind, Relation, filtered_scan};
+use super::{Action, Expr, ExprKind, IndexKey, IndexKind, Join, JoinKind, Relation, filtered_scan};
 use crate::stack;
 use std::collections::HashSet;
 
 /// Removes unused columns below `root`, whose own columns all stay.
 pub(crate) fn remove_unused_columns(root: &mut Relation) {
     let mut used = root.columns().into_iter().collect();
-    prune(root, &mut used);
+    prune(root, &mut used, false);
+}
+
+/// Like [`remove_unused_columns`], for a statement without triggers or routines. A DELETE then reads only the values
+/// that it returns.
+pub fn remove_unused_deleted_values(root: &mut Relation) {
+    let mut used = root.columns().into_iter().collect();
+    prune(root, &mut used, true);
 }
 
 /// Visits the readers of a column before the operator that defines it, so `used` is complete for that operator.
-fn prune(relation: &mut Relation, used: &mut HashSet<ColumnId>) {
+fn prune(relation: &mut Relation, used: &mut HashSet<ColumnId>, narrows_deletes: bool) {
     while let Relation::Join(join) = relation
         && has_no_effect(join, used)
     {
@@ -51,7 +58,16 @@ fn prune(relation: &mut Relation, used: &mut HashSet<ColumnId>) {
             scan.identifies_rows = scan.sample.is_some() || used.contains(&scan.row_id);
         }
         Relation::Modify(_, modify) => {
-            used.extend(modify.old_row.iter().flat_map(|old| old.columns.iter().chain([&old.row_id])));
+            let is_delete = matches!(modify.actions.as_slice(), [(None, Action::Delete)]);
+            let is_narrow = narrows_deletes && is_delete && modify.table.view.is_none();
+            if let Some(old) = &modify.old_row {
+                used.insert(old.row_id);
+                for (index, column) in old.columns.iter().enumerate() {
+                    if !is_narrow || modify.new_row.get(index).is_some_and(|output| used.contains(output)) {
+                        used.insert(*column);
+                    }
+                }
+            }
         }
         Relation::Distinct(_, columns) => used.extend(columns.iter()),
         Relation::Limit(_, limit) => used.extend(&limit.ties),
@@ -71,7 +87,7 @@ fn prune(relation: &mut Relation, used: &mut HashSet<ColumnId>) {
         if keeps_all_inputs {
             used.extend(input.columns());
         }
-        stack::grow(|| prune(input, used));
+        stack::grow(|| prune(input, used, narrows_deletes));
     }
 }
 
@@ -102,7 +118,7 @@ fn note_reads(expr: &mut Expr, used: &mut HashSet<ColumnId>) {
         ExprKind::Column(column) => used.extend([*column]),
         ExprKind::Subquery(subquery) => {
             used.extend(&subquery.outer_columns);
-            stack::grow(|| prune(&mut subquery.relation, used));
+            stack::grow(|| prune(&mut subquery.relation, used, false));
         }
         _ => {}
     }

@@ -23,7 +23,7 @@ use crate::row::tables::sources::Sources;
 use crate::row::tables::stored_table::StoredTable;
 use crate::schema::{Caller, CatalogSchema, Definitions, Source};
 use crate::{catalogs, datums};
-use atoll_model::{Catalog, Error, ErrorKind, RelationId, Result, SqlType, Table, Value, effort};
+use atoll_model::{Catalog, Error, ErrorKind, RelationId, Result, SqlType, Table, TriggerEvent, Value, effort};
 use atoll_ports::cluster::{CatalogAccess, Cluster, ReadPlacement, TableLock, TableLocks, Transaction};
 use atoll_ports::session::{ColumnOrigin, ParameterType, ResultColumn};
 use atoll_ports::site::Isolation;
@@ -297,6 +297,11 @@ impl RowPlan {
         let is_plain = row_ids.is_empty() && !summary.needs_frame() && !algebra.accesses.iter().any(is_indirect);
         let point = Point::of(&algebra.root, &sources, definitions.catalog())
             .filter(|_| is_plain && algebra.system_times.is_empty());
+        // The write reads each row again when it locks it.
+        let deletes = summary.rules.targets.iter().any(|(.., event)| *event == TriggerEvent::Delete);
+        if deletes && !summary.locks_ahead() && point.is_none() {
+            algebra::remove_unused_deleted_values(&mut algebra.root);
+        }
         let is_by_key = point.as_ref().is_some_and(|point| point.kind() == RouteKind::Point);
         let mut plan = RowPlan {
             columns: algebra.output.iter().flatten().map(|column| result_column(column, definitions)).collect(),

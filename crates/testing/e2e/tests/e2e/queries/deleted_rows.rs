@@ -1,4 +1,4 @@
-//! Scans skip few deleted rows and old versions, however many a table has had.
+//! Scans skip few deleted rows and old versions, however many a table has had. A delete scans few columns.
 
 use atoll_e2e::cluster::Cluster;
 use atoll_e2e::server::{Atoll, Server};
@@ -112,4 +112,23 @@ fn queues_skip_few_entries_after_a_million_jobs() {
 #[ignore = "long tier: processes three million jobs on three nodes"]
 fn queues_skip_few_entries_after_a_million_jobs_in_a_cluster() {
     check_cluster_queues(1_000_000);
+}
+
+#[test]
+fn delete_scans_only_the_values_that_it_needs() {
+    let server = Atoll::start();
+    let client = &mut connect(&server);
+    run(client, "CREATE TABLE jobs (id int PRIMARY KEY, state text, body text, n int)");
+    run(client, "INSERT INTO jobs SELECT g, 'done', repeat('x', 500), -g FROM generate_series(1, 1000) g");
+    // Only the batch executor reports the size of what it has read.
+    run(client, "SET atoll.small_plans = off");
+    let delete = "DELETE FROM jobs WHERE state = 'done'";
+    for (returning, sizes) in [("", 1..100_000), ("RETURNING n", 1..100_000), ("RETURNING body", 500_000..u64::MAX)] {
+        let plan = rows(client, &format!("BEGIN; EXPLAIN ANALYZE {delete} {returning}"));
+        run(client, "ROLLBACK");
+        let bytes = plan.iter().find_map(|line| line.strip_suffix(" bytes)")?.rsplit(' ').next()?.parse::<u64>().ok());
+        assert!(bytes.is_some_and(|bytes| sizes.contains(&bytes)), "{plan:#?}");
+    }
+    let sums = format!("WITH d AS ({delete} RETURNING n, old.body) SELECT sum(n), sum(length(body)) FROM d");
+    assert_eq!(rows(client, &sums), ["-500500,500000"]);
 }
