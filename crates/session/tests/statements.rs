@@ -125,6 +125,31 @@ async fn lookups_in_catalogs_and_short_arrays_run_inline() -> TestResult {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn statements_run_inline_unless_they_advance_the_query_of_a_cursor() -> TestResult {
+    const BY_KEY: &str = "SELECT id FROM t WHERE id = 1";
+    let (server, _client) = server_with_table().await?;
+    let mut session = connect(&server).await?;
+    for (sql, is_short) in [
+        ("BEGIN", true),
+        ("DECLARE c CURSOR FOR SELECT generate_series(1, 50000)", false),
+        ("FETCH 10 FROM c", false),
+        ("FETCH 10 FROM c", true),
+        ("MOVE BACKWARD 5 IN c", true),
+        ("FETCH 5000 FROM c", false),
+        (BY_KEY, false),
+        (BY_KEY, true),
+        ("FETCH NEXT FROM c", true),
+        ("FETCH ALL FROM c", false),
+        ("COMMIT", false),
+    ] {
+        let prepared = prepare(&mut *session, sql).await?;
+        assert_eq!(session.can_execute_inline(&prepared), is_short, "{sql}");
+        session.execute(&prepared, Vec::new()).await?;
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn unsupported_session_statements_are_rejected() -> TestResult {
     let (_server, mut client) = server_with_table().await?;
     client.run("PREPARE p (bigint) AS SELECT $1").await?;

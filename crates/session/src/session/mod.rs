@@ -54,6 +54,7 @@ use atoll_ports::session::{
 use atoll_ports::site::ReadConsistency;
 use atoll_query::authorization::SuperuserCache;
 use atoll_query::row::RowPlan;
+use atoll_sql::syntax::tree::Statement;
 use atoll_sql::syntax::{quote_literal, redact_error};
 use auditing::ClientAudit;
 use block::{Replay, TransactionBlock};
@@ -296,8 +297,11 @@ impl Session for SqlSession {
     }
 
     fn can_prepare_inline(&self, statement: &Parsed) -> bool {
-        self.block.current.is_failed()
-            || statement.tree.downcast_ref::<Syntax>().is_some_and(|syntax| control::is_short(&syntax.statement))
+        let needs_no_plan = |syntax: &Syntax| {
+            control::is_short(&syntax.statement)
+                || matches!(syntax.statement, Statement::Fetch { .. } | Statement::Move { .. })
+        };
+        self.block.current.is_failed() || statement.tree.downcast_ref::<Syntax>().is_some_and(needs_no_plan)
     }
 
     fn can_execute_inline(&self, prepared: &Prepared) -> bool {
@@ -309,8 +313,17 @@ impl Session for SqlSession {
         let catalog = self.block.catalog();
         let identity = self.block.identity();
         if !self.cursors.is_empty() {
-            false
-        } else if bound.is_valid_for(&catalog, identity) {
+            let cursors = self.cursors.lock();
+            match &bound.syntax.statement {
+                Statement::Fetch { direction, cursor } | Statement::Move { direction, cursor } => {
+                    return cursors.is_short_move(cursor, *direction);
+                }
+                Statement::Dml(_) if !cursors.has_running_query() => {}
+                // It may have to read or to free the rows of a cursor.
+                _ => return false,
+            }
+        }
+        if bound.is_valid_for(&catalog, identity) {
             is_short(bound)
         } else {
             bound.replacement(&catalog, identity).is_some_and(|bound| is_short(&bound))

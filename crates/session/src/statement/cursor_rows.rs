@@ -89,6 +89,16 @@ impl CursorRows {
         self.produced.checked_sub(self.position).filter(|_| self.position > 0)
     }
 
+    /// Returns true until the query has ended.
+    pub(super) fn is_running(&self) -> bool {
+        self.unread.is_some()
+    }
+
+    /// Returns true if the cursor can move this many rows without advancing its query.
+    pub(super) fn has_rows_within(&self, distance: usize) -> bool {
+        !self.is_running() || self.position + distance <= self.produced
+    }
+
     pub(super) fn position(&self) -> Position {
         Position { row: self.position, reached: self.produced }
     }

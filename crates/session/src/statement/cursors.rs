@@ -23,6 +23,8 @@ use tokio::sync::{Mutex, OwnedMutexGuard};
 /// Maximum size of the rows that the cursors of routines keep in memory.
 const MAX_BYTES: usize = 1 << 30;
 const MAX_CURSORS: usize = 10_000;
+/// The number of rows up to which a movement takes less time than a handoff to another thread.
+const MAX_SHORT_DISTANCE: u32 = 128;
 
 /// The rows of a cursor that DECLARE has opened, in the form that the client receives.
 pub(crate) struct DeclaredRows {
@@ -93,6 +95,24 @@ impl Cursor {
             }
             Cursor::Routine(rows) => Ok(rows.skip(direction)? as u64),
         }
+    }
+
+    /// Returns true if a movement passes only a few rows, which are already in memory.
+    fn is_short_move(&self, direction: FetchDirection) -> bool {
+        use FetchDirection::{Backward, Forward, Relative};
+        let (Forward(offset) | Backward(offset) | Relative(offset)) = direction else { return false };
+        let distance = offset.unsigned_abs();
+        if distance > MAX_SHORT_DISTANCE {
+            return false;
+        }
+        match self {
+            Cursor::Declared(declared) => declared.rows.has_rows_within(distance as usize),
+            Cursor::Routine(rows) => !rows.is_spilled(),
+        }
+    }
+
+    fn has_running_query(&self) -> bool {
+        matches!(self, Cursor::Declared(declared) if declared.rows.is_running())
     }
 
     fn position(&self) -> Position {
@@ -250,6 +270,17 @@ impl OpenCursors {
 
     pub(crate) fn is_empty(&self) -> bool {
         self.open.is_empty()
+    }
+
+    /// Returns true if FETCH or MOVE needs only a few rows that a cursor has in memory.
+    pub(crate) fn is_short_move(&self, name: &str, direction: FetchDirection) -> bool {
+        let Some(entry) = self.open.get(name) else { return false };
+        entry.cursor.try_lock().is_ok_and(|cursor| cursor.is_short_move(direction))
+    }
+
+    /// Returns true if another statement must first read the remaining rows of a cursor's query.
+    pub(crate) fn has_running_query(&self) -> bool {
+        self.open.values().any(|entry| entry.cursor.try_lock().map_or(true, |cursor| cursor.has_running_query()))
     }
 
     /// Returns true if the transaction has declared a cursor WITH HOLD.

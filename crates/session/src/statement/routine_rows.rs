@@ -43,6 +43,11 @@ impl RoutineRows {
         self.rows.head().iter().flatten().map(Datum::memory_size).sum()
     }
 
+    /// Returns true if some of the rows are in a file.
+    pub(super) fn is_spilled(&self) -> bool {
+        self.rows.head().len() < self.rows.len()
+    }
+
     pub(super) fn current_row(&self) -> Option<CurrentRow> {
         Some(CurrentRow { tracker: self.tracker.clone(), index: self.index_of(self.position)? })
     }
