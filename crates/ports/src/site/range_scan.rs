@@ -43,6 +43,9 @@ pub struct RangeScan {
     pub max_batch_size: usize,
     /// True if the first batch will probably suffice, so that another node should not read ahead.
     pub may_stop_early: bool,
+    /// The number of rows after which each range may end. Release 0.5.0 lacks it, so it is sent apart from the rest.
+    #[serde(skip)]
+    pub rows_per_range: Option<usize>,
 }
 
 /// Ranges of one fragment, which are read in turn.
@@ -94,8 +97,8 @@ impl RangeScan {
 
     /// Returns the request that reads one of the ranges.
     pub fn request(&self, range: KeyRange) -> ScanRequest {
-        let RangeScan { index, reverse, batch_size, .. } = *self;
-        ScanRequest { columns: self.columns.clone(), index, range, reverse, limit: None, batch_size }
+        let RangeScan { index, reverse, rows_per_range: limit, batch_size, .. } = *self;
+        ScanRequest { columns: self.columns.clone(), index, range, reverse, limit, batch_size }
     }
 
     /// Starts one scan for each sequence, and combines their rows. `start` receives the replica of the sequence's

@@ -98,6 +98,8 @@ pub struct Scan {
     pub filter_only: Vec<usize>,
     /// If the scan runs so often that it is planned to read a temporary index, the expected number of rows in that.
     pub hashed_rows: Option<usize>,
+    /// If the scan is planned to run repeatedly, the expected number of rows that its path finds in each run.
+    pub rows_per_run: Option<u64>,
     /// The scan may omit the rows outside these bounds, which follow from the conditions on other tables.
     pub implied: Vec<ImpliedBound>,
 }

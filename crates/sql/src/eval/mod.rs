@@ -41,6 +41,7 @@ mod percentile;
 mod plain_aggregate;
 mod program;
 mod read_ahead;
+mod remainder;
 mod rescan;
 mod routine;
 mod row_batch;
@@ -63,8 +64,8 @@ mod window;
 
 pub use assignment::Assignment;
 pub use backend::{
-    Announcements, Backend, Calls, ChangeTargets, Executor, LockRequest, Locked, LookupCost, MemoryPool, Meter,
-    Restriction, RowEvent, RowId, ScanRequest, SpillFile, Spilling, StoredRow, TableRows, TableSize, Triggers,
+    Announcements, Backend, Calls, ChangeTargets, Executor, FirstRows, LockRequest, Locked, LookupCost, MemoryPool,
+    Meter, Restriction, RowEvent, RowId, ScanRequest, SpillFile, Spilling, StoredRow, TableRows, TableSize, Triggers,
     WriteBatches, Writes,
 };
 pub use detached::{Detached, evaluate_rows};

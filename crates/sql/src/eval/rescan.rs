@@ -60,7 +60,7 @@ pub(super) struct Run<'r, 'a> {
     pub scan: &'a Scan,
     /// It has one bound for each restriction of the request, except for the keys of a join, which come last.
     pub path: &'r Arc<BoundPath<'a>>,
-    pub request: ScanRequest<'r>,
+    pub request: ScanRequest<'a>,
     /// The number of runs, including this one.
     pub number: u64,
 }

@@ -109,6 +109,7 @@ impl<'a> Requests<'a> {
             implied: implied_restrictions(m, scan),
             order: self.order.clone(),
             expected_rows: self.expected_rows,
+            first_rows: None,
         }
     }
 

@@ -26,6 +26,8 @@ const ITEMS_PER_STEP: u64 = 8;
 /// The approximate memory for a row besides its values, and for a group besides its key.
 const ROW_BYTES: usize = 24;
 const GROUP_BYTES: usize = 80;
+/// The number of first rows that a group keeps if any will do, unless more are requested.
+const MAX_UNORDERED_FIRST_ROWS: usize = 32;
 
 /// Returns true if the bound is expected to be the same each time that its scan runs.
 pub(super) fn is_fixed(bound: &Bound<'_>) -> bool {
@@ -66,6 +68,8 @@ struct Layout {
     others: Vec<Varying>,
     /// The order within a group, by the positions of the columns.
     order: Vec<(usize, Order)>,
+    /// The size from which a group has only its [first rows](ScanRequest::first_rows).
+    first_rows: Option<usize>,
 }
 
 impl Layout {
@@ -105,6 +109,14 @@ impl Layout {
         }
         (layout.ranges, layout.others) = ranges.into_iter().partition(|range| Some(range.position) == searched);
         layout.others.extend(lists);
+        if let Some(first_rows) = request.first_rows {
+            layout.first_rows = Some(first_rows.count);
+            // The rows that violate a fixed restriction are copied too, because the backend has counted them.
+            let checked = layout.fixed.iter().filter(|(_, restriction)| Check::new(restriction).is_some());
+            for (nth, _) in checked {
+                layout.others.extend(position_of(layout.columns[*nth]).map(|position| Varying { nth: *nth, position }));
+            }
+        }
         layout
     }
 
@@ -181,7 +193,8 @@ impl TemporaryIndex {
     ) -> Result<Option<TemporaryIndex>> {
         let layout = Layout::new(scan, bounds, request);
         let mut checks = Vec::<(usize, Check)>::new();
-        for (nth, restriction) in &layout.fixed {
+        let checked = if layout.first_rows.is_some() { &[][..] } else { layout.fixed.as_slice() };
+        for (nth, restriction) in checked {
             let column = layout.columns[*nth];
             checks.extend(scan.read.iter().position(|own| *own == column).zip(Check::new(restriction)));
         }
@@ -189,7 +202,7 @@ impl TemporaryIndex {
             restrictions,
             alternatives: Vec::new(),
             implied: request.implied.clone(),
-            order: Vec::new(),
+            order: if request.first_rows.is_some() { request.order.clone() } else { Vec::new() },
             expected_rows: None,
             ..*request
         };
@@ -241,7 +254,29 @@ impl TemporaryIndex {
             }
             index.sort(group)?;
         }
+        index.keep_first_rows();
         Ok(Some(index))
+    }
+
+    /// Drops the rows that may follow one which the backend has omitted.
+    fn keep_first_rows(&mut self) {
+        let Some(count) = self.layout.first_rows else { return };
+        let kept = if self.layout.order.is_empty() { count.max(MAX_UNORDERED_FIRST_ROWS) } else { count };
+        for extent in &mut self.extents {
+            extent.end = extent.end.min(extent.start + kept);
+        }
+    }
+
+    /// Returns true if the backend was asked for only the first rows of each group.
+    pub fn has_only_first_rows(&self) -> bool {
+        self.layout.first_rows.is_some()
+    }
+
+    /// Returns the numbers of the rows in the group of a run, if the table may have further ones.
+    pub fn incomplete_group(&self, request: &ScanRequest<'_>) -> Option<Vec<usize>> {
+        let count = self.layout.first_rows?;
+        let extent = self.find_groups(&request.restrictions)?.pop()?;
+        (extent.len() >= count).then(|| self.rows[extent].to_vec())
     }
 
     /// Adds a row unless no run can need it, and appends its group to `row_groups`. Returns the memory that it takes.
@@ -300,7 +335,7 @@ impl TemporaryIndex {
         Ok(())
     }
 
-    fn row(&self, number: usize) -> &[Datum] {
+    pub fn row(&self, number: usize) -> &[Datum] {
         &self.values[number * self.width..][..self.width]
     }
 

@@ -8,7 +8,9 @@ use super::buffering;
 use super::definitions::{NumberedDefinition, is_unknown_definition};
 use super::locked_rows::{LockedRowCache, MAX_CACHED_ROWS};
 use super::scan::Scan;
-use super::wire::{BranchStatus, Command, Definition, Outcome, RELEASE_VERSION, ReplicaRef, Request};
+use super::wire::{
+    BranchStatus, Command, Definition, FIRST_ROWS_VERSION, Outcome, RELEASE_VERSION, ReplicaRef, Request,
+};
 use crate::site::build_time::BuildTime;
 use crate::site::clock::Clock;
 use atoll_macros::dyn_async;
@@ -481,8 +483,12 @@ impl EmbeddedReads for RemoteBranch {
 
     fn scan_ranges(&self, replica: &Replica, scan: RangeScan) -> Result<RowStream> {
         let table = self.numbered_definition(replica);
-        let RangeScan { batch_size, may_stop_early, .. } = scan;
-        let request = Request::ScanRanges(table.replica_ref(replica, &self.node.peer), Box::new(scan));
+        let RangeScan { batch_size, may_stop_early, rows_per_range, .. } = scan;
+        let replica_ref = table.replica_ref(replica, &self.node.peer);
+        let request = match rows_per_range.filter(|_| self.node.peer.protocol_version() >= FIRST_ROWS_VERSION) {
+            Some(rows) => Request::ScanFirstRows(replica_ref, Box::new(scan), rows),
+            None => Request::ScanRanges(replica_ref, Box::new(scan)),
+        };
         let number = self.stream.enqueue_request(request)?;
         let mut scan = Scan::new(self.stream.clone(), number, vec![table], Some(batch_size));
         scan.pauses = may_stop_early;

@@ -42,6 +42,9 @@ pub(super) const RELEASE_VERSION: u16 = 13;
 /// The first version with [`Command::ReportRowsRead`].
 pub(super) const ROWS_READ_VERSION: u16 = 13;
 
+/// The first version with [`Request::ScanFirstRows`].
+pub(super) const FIRST_ROWS_VERSION: u16 = 13;
+
 /// The version in every [`SenderHeader`].
 pub(super) const MIN_VERSION: u16 = 2;
 
@@ -201,6 +204,8 @@ pub(super) enum Request<'a> {
     BuildCommit { may_prepare: bool },
     /// `IndexStepResult`.
     IndexStep(ReplicaRef, IndexId, IndexStep),
+    /// Like [`Request::ScanRanges`], with [`RangeScan::rows_per_range`].
+    ScanFirstRows(ReplicaRef, Box<RangeScan>, usize),
 }
 
 impl Request<'_> {

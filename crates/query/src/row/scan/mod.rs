@@ -5,7 +5,8 @@
 //! `distant` holds back the parts in other regions. `reader` reads each part, and this file combines the parts: in
 //! turn, merged into an order, or as a union.
 //!
-//! Invariant: a scan returns every row that satisfies the request's restrictions, and no row twice.
+//! Invariant: a scan returns every row that satisfies the request's restrictions, unless the request asks only for
+//! first rows, and no row twice.
 
 mod distant;
 mod key_ranges;
@@ -222,7 +223,8 @@ impl TableScan {
             collated: compared.iter().enumerate().filter_map(collated).collect(),
             defers_collation: is_mixed && !is_merged,
             mixed: order.filter(|_| is_mixed).map(|order| (route.fixed_columns, order.fixed_keys)),
-            reverse: order.is_some_and(ScanOrder::is_backward),
+            reverse: order.is_some_and(ScanOrder::is_backward) || route.range_limit.is_some_and(|own| own.is_backward),
+            rows_per_range: route.range_limit.map(|limit| limit.rows),
             batch_size,
             may_stop_early: expected_rows.is_some_and(|rows| rows < MAX_BATCH_ROWS),
         };

@@ -146,6 +146,8 @@ pub(super) struct Reader {
     /// For a mixed order, the numbers of index columns and of sort keys that have only one value in each range.
     pub mixed: Option<(usize, usize)>,
     pub reverse: bool,
+    /// See [`RangeScan::rows_per_range`].
+    pub rows_per_range: Option<usize>,
     pub batch_size: usize,
     /// True if the first batch of each part will probably suffice.
     pub may_stop_early: bool,
@@ -163,7 +165,9 @@ impl Reader {
                         part.rows.extend(row);
                     }
                     (None, Some((columns, keys))) => part.runs = Runs::new(range, columns, keys),
-                    (None, None) => part.state = PartState::Open(self.open(part, range, self.reverse, None)?),
+                    (None, None) => {
+                        part.state = PartState::Open(self.open(part, range, self.reverse, self.rows_per_range)?)
+                    }
                 },
                 PartState::UnopenedSet(set) => part.state = PartState::Open(self.open_set(part.index, set)?),
                 PartState::Open(mut chunks) => {
@@ -189,7 +193,7 @@ impl Reader {
         while !part.has_rows() {
             match std::mem::replace(&mut part.state, PartState::Finished) {
                 PartState::Unopened(range) if self.mixed.is_none() && self.only_key(part.index, &range).is_none() => {
-                    part.state = PartState::Open(self.open(part, range, self.reverse, None)?);
+                    part.state = PartState::Open(self.open(part, range, self.reverse, self.rows_per_range)?);
                 }
                 PartState::Open(mut chunks) => {
                     // A stream that is not ready keeps its progress, and gets its waker when `fill` polls it.
@@ -264,6 +268,7 @@ impl Reader {
             batch_size: self.batch_size,
             max_batch_size: MAX_BATCH_ROWS,
             may_stop_early: self.may_stop_early,
+            rows_per_range: self.rows_per_range,
         };
         if let subject @ Subject::Index(..) = self.subject(index) {
             self.source.txn.counters().add_scans(subject, scan.range_count() as u64, 0);

@@ -51,6 +51,16 @@ pub(super) struct Route<'r> {
     pub unique_values: Option<usize>,
     /// Present if later runs may differ only in the bounds of the only range.
     pub single_range: Option<SingleRange>,
+    /// Present if only the first rows of each range are read. There is no `order` then.
+    pub range_limit: Option<RangeLimit>,
+}
+
+/// The rows of each range that are the [first rows](ScanRequest::first_rows) of a request.
+#[derive(Clone, Copy)]
+pub(super) struct RangeLimit {
+    pub rows: usize,
+    /// True if they are at the end of the range.
+    pub is_backward: bool,
 }
 
 /// The form of a run that reads one range of a B-tree by its first path, in a table with one fragment.
@@ -139,9 +149,9 @@ impl<'r> Route<'r> {
         self.has_duplicates() && self.exact_path.is_some()
     }
 
-    /// Joins the ranges of consecutive integers in one index, unless an order counts on one value in each range.
+    /// Joins the ranges of consecutive integers in one index, unless the run counts on one value in each range.
     pub fn join_adjacent_ranges(&mut self) {
-        if self.order.is_some() || self.merges_by_key() {
+        if self.order.is_some() || self.range_limit.is_some() || self.merges_by_key() {
             return;
         }
         self.ranges.dedup_by(|next, last| (next.0, next.1) == (last.0, last.1) && absorb(&mut last.2, &next.2));
@@ -220,11 +230,14 @@ impl<'r> Router<'_, 'r> {
             Access::Index(read) => {
                 let ranges = self.ranges(*read, &[], 0)?;
                 route.exact_path = ranges.is_exact.then_some(position);
-                route.order = requested_order(path, self.request).filter(|_| ranges.equalities == read.equalities);
+                route.range_limit = self.range_limit(path, *read, &ranges);
+                let may_order = ranges.equalities == read.equalities && route.range_limit.is_none();
+                route.order = requested_order(path, self.request).filter(|_| may_order);
                 route.fixed_columns = ranges.equalities + usize::from(self.index(*read).member.is_some());
                 route.single_range = self.single_range(*read, &ranges, route.order.is_some()).filter(|_| position == 0);
                 route.unique_values = self.unique_values(*read, &ranges);
-                route.ranges = self.place_read(*read, ranges, &self.fragments, route.order.is_none());
+                let may_join = route.order.is_none() && route.range_limit.is_none();
+                route.ranges = self.place_read(*read, ranges, &self.fragments, may_join);
             }
             Access::Skip(read) => {
                 let position = self.stored.position(self.index(*read).keys[0].column);
@@ -293,6 +306,20 @@ impl<'r> Router<'_, 'r> {
             return Some(Ranges { list: vec![range], equalities: 1, is_bounded: true, is_exact: false });
         }
         btree_ranges(&restrictions, index, read, skipped)
+    }
+
+    /// Returns `None` unless each range has one value in the columns of the first rows, and is in their order.
+    fn range_limit(&self, path: &Path, read: IndexRead, ranges: &Ranges) -> Option<RangeLimit> {
+        let first_rows = self.request.first_rows?;
+        let index = self.index(read);
+        let fixed_keys = &index.keys[..ranges.equalities];
+        let is_fixed = |column: &usize| fixed_keys.iter().any(|key| key.is_exact && key.column == *column);
+        let order = &path.order;
+        let is_ordered = self.request.order.is_empty()
+            || (order.requested == self.request.order && !order.is_mixed() && order.constants.iter().all(is_fixed));
+        // An inexact range can have NULLs where the order does not expect them.
+        let is_possible = index.kind.is_btree() && ranges.is_exact && first_rows.columns.iter().all(is_fixed);
+        (is_possible && is_ordered).then(|| RangeLimit { rows: first_rows.count, is_backward: order.is_backward() })
     }
 
     fn unique_values(&self, read: IndexRead, ranges: &Ranges) -> Option<usize> {

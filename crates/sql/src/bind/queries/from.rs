@@ -235,6 +235,7 @@ pub(crate) fn scan(b: &mut Binder<'_>, table: &Arc<Table>, access: usize) -> (Sc
             part_index: None,
             filter_only: Vec::new(),
             hashed_rows: None,
+            rows_per_run: None,
             implied: Vec::new(),
         },
         item,

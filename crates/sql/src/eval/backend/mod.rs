@@ -9,7 +9,8 @@ mod writes;
 
 pub use calls::Calls;
 pub use reads::{
-    Announcements, LockRequest, Locked, LookupCost, Restriction, RowId, ScanRequest, StoredRow, TableRows, TableSize,
+    Announcements, FirstRows, LockRequest, Locked, LookupCost, Restriction, RowId, ScanRequest, StoredRow, TableRows,
+    TableSize,
 };
 pub use resources::{Executor, MemoryPool, Meter, SpillFile, Spilling};
 pub use writes::{ChangeTargets, RowEvent, Triggers, WriteBatches, Writes};

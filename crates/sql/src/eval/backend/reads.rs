@@ -57,8 +57,7 @@ impl Searching for (usize, Restriction) {
     }
 }
 
-/// A request to read a table. The backend may ignore the paths, the restrictions, the order and the expected number of
-/// rows.
+/// A request to read a table. The backend may ignore the paths, the restrictions, the order and the numbers of rows.
 #[derive(Clone, Debug)]
 pub struct ScanRequest<'r> {
     /// The table.
@@ -82,6 +81,18 @@ pub struct ScanRequest<'r> {
     pub order: Vec<(usize, Order)>,
     /// The number of rows after which the evaluator is likely to stop.
     pub expected_rows: Option<usize>,
+    /// The rows that suffice, if the request serves many runs that each stop early.
+    pub first_rows: Option<FirstRows<'r>>,
+}
+
+/// Lets a scan omit a row if it returns `count` others that have the same values in `columns`, and that do not follow
+/// it in [`ScanRequest::order`]. Those need not satisfy the restrictions on other columns.
+#[derive(Clone, Copy, Debug)]
+pub struct FirstRows<'r> {
+    /// The indexes of the columns.
+    pub columns: &'r [usize],
+    /// The number of rows for each combination of their values.
+    pub count: usize,
 }
 
 /// A running scan.

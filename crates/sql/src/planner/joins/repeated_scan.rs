@@ -23,6 +23,9 @@ pub(super) fn plan(p: &mut Planner<'_>, scan: &Scan, goal: &Goal) -> Subplan {
     let request = Cost::before_rows(listed * cost::ROW);
     planned.estimate_mut().cost = planned.estimate().cost + request;
     let lookup = planned.estimate();
+    if let Relation::Scan(scan) = &mut *planned {
+        scan.rows_per_run = Some(lookup.rows as u64);
+    }
     let varies = |bound: &Bound<'_>| bound.kind.values().iter().any(|value| value.reads(is_outer));
     if scan.sample.is_some() || !p.inputs.switches.hashjoin || !bounds.iter().any(varies) {
         return planned;

@@ -107,7 +107,7 @@ fn is_short(server: &SharedState, command: &Command<'_>) -> bool {
             !has_scans && steps.iter().map(|(_, action)| action.items()).sum::<usize>() <= MAX_ROWS
         }
         Command::Request(_, Request::ScanRows(_, scan)) => scan.batch_size <= MAX_SCAN_ROWS,
-        Command::Request(_, Request::ScanRanges(_, scan)) => {
+        Command::Request(_, Request::ScanRanges(_, scan) | Request::ScanFirstRows(_, scan, _)) => {
             scan.batch_size <= MAX_SCAN_ROWS && scan.range_count() <= MAX_SCAN_ROWS
         }
         Command::Request(_, Request::Call(call)) => server.host.is_short_call(call),

@@ -131,6 +131,7 @@ pub(super) async fn handle_branch_request(
         Request::Scan(..)
         | Request::ScanRows(..)
         | Request::ScanRanges(..)
+        | Request::ScanFirstRows(..)
         | Request::Query(_)
         | Request::ShareViews(..)
         | Request::Call(_)

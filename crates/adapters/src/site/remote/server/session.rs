@@ -207,7 +207,11 @@ impl StreamSession {
             match &command {
                 Command::Request(
                     number,
-                    Request::Scan(..) | Request::ScanRows(..) | Request::ScanRanges(..) | Request::Query(_),
+                    Request::Scan(..)
+                    | Request::ScanRows(..)
+                    | Request::ScanRanges(..)
+                    | Request::ScanFirstRows(..)
+                    | Request::Query(_),
                 ) => {
                     return scan::write_error(*number, &error, &mut self.out);
                 }
@@ -292,6 +296,10 @@ impl StreamSession {
                 self.begin_scan(number, replica.and_then(|replica| branch.scan_rows(&replica, request)), size)?;
             }
             Command::Request(number, Request::ScanRanges(replica_ref, request)) => {
+                self.scan_ranges(number, replica_ref, *request).await?;
+            }
+            Command::Request(number, Request::ScanFirstRows(replica_ref, mut request, rows)) => {
+                request.rows_per_range = Some(rows);
                 self.scan_ranges(number, replica_ref, *request).await?;
             }
             Command::Request(number, Request::Query(query)) => {

@@ -59,6 +59,7 @@ const FUNCTION_PER_ROW: &str = "SELECT id, latest(id) FROM users WHERE org = 7 O
 /// What `EXPLAIN ANALYZE` reports.
 #[derive(Debug)]
 struct Work {
+    rows_read: u64,
     requests: u64,
     round_trips: u64,
     is_local: bool,
@@ -86,9 +87,10 @@ fn work(client: &mut Client, sql: &str) -> Work {
         let count = plan.iter().find_map(|line| line.strip_prefix(field)?.parse::<u64>().ok());
         count.unwrap_or_else(|| panic!("{field} is missing: {plan:#?}"))
     };
+    let rows_read = count("Rows Read: ");
     let requests = count("Requests: ");
     let round_trips = count("Round Trips: ");
-    Work { requests, round_trips, is_local: plan.iter().any(|line| line == "Replicas: local"), plan }
+    Work { rows_read, requests, round_trips, is_local: plan.iter().any(|line| line == "Replicas: local"), plan }
 }
 
 /// Repeats a query until its work is accepted. A first run sends definitions, and a slow member is passed over.
@@ -176,6 +178,57 @@ fn queries_take_one_request_for_each_node_and_step() -> TestResult {
     run(client, "SET atoll.local_reads = off");
     assert_eq!(settled(client, &format!("SELECT * FROM ({guarded} OFFSET 0) t (at) WHERE at > 0 LIMIT 4")).len(), 4);
     assert_eq!(expect_sql_error(client, guarded).0, "22012");
+    Ok(())
+}
+
+#[test]
+fn parents_with_many_children_share_a_request_for_the_first_ones() -> TestResult {
+    /// Every tenth parent has no children, and the others have 400. Their times tie, and some are NULL.
+    const FAMILIES: &str = "
+        CREATE TABLE parents (id int PRIMARY KEY) $layout;
+        CREATE TABLE children (id int PRIMARY KEY, parent int, at int, kind int) $layout;
+        INSERT INTO parents SELECT generate_series(1, 40);
+        INSERT INTO children SELECT g, g % 40, CASE WHEN g > 20 THEN g / 120 END, g % 401
+          FROM generate_series(1, 16000) g WHERE g % 10 > 0;
+        CREATE INDEX ON children (parent, at);
+        ANALYZE parents, children";
+    const SATISFIED_BY_FIRST_ROWS: [&str; 4] = [
+        "SELECT id, (SELECT max(at) FROM children WHERE parent = p.id) FROM parents p ORDER BY 1",
+        "SELECT p.id, c.id FROM parents p,
+           LATERAL (SELECT id FROM children WHERE parent = p.id ORDER BY at, id LIMIT 2) c ORDER BY 1, 2",
+        "SELECT id, (SELECT at FROM children WHERE parent = p.id ORDER BY at DESC LIMIT 1) FROM parents p ORDER BY 1",
+        "SELECT id FROM parents p WHERE NOT EXISTS (SELECT FROM children WHERE parent = p.id) ORDER BY 1 LIMIT 3",
+    ];
+    const NEED_FURTHER_ROWS: [&str; 5] = [
+        "SELECT id FROM parents p WHERE NOT EXISTS (SELECT FROM children WHERE parent = p.id AND kind = 7 AND at > 60)
+         ORDER BY 1 LIMIT 30",
+        "SELECT id, (SELECT max(at) FROM children WHERE parent = p.id AND kind IN (7, 8, 9)) FROM parents p ORDER BY 1",
+        "SELECT id, ARRAY(SELECT at FROM children WHERE parent = p.id AND at % 2 = 0 ORDER BY at DESC LIMIT 5)
+         FROM parents p ORDER BY 1",
+        "SELECT id, ARRAY(SELECT at FROM children WHERE parent = p.id ORDER BY at DESC FETCH FIRST 4 ROWS WITH TIES)
+         FROM parents p ORDER BY 1",
+        "SELECT id, (SELECT kind FROM children WHERE parent = p.id ORDER BY at DESC, kind LIMIT 1)
+         FROM parents p ORDER BY 1",
+    ];
+    let queries = || SATISFIED_BY_FIRST_ROWS.into_iter().chain(NEED_FURTHER_ROWS);
+    let cluster = Cluster::start(3);
+    cluster.wait_for_default_groups()?;
+    let client = &mut connect(cluster.node(2));
+    // These queries look each parent up, instead of hashing a table that is small enough for a test.
+    run(client, "SET atoll.executor = rows; SET enable_hashjoin = off; SET atoll.local_reads = on");
+    settled(client, &FAMILIES.replace("$layout", "WITH (fragments = 1)"));
+    let expected: Vec<Vec<String>> = queries().map(|sql| settled(client, sql)).collect();
+    settled(client, "CREATE SCHEMA sharded; SET search_path = sharded");
+    settled(client, &FAMILIES.replace("$layout", "WITH (fragments = 12)"));
+    for local_reads in ["on", "off"] {
+        run(client, &format!("SET atoll.local_reads = {local_reads}"));
+        for (sql, expected) in queries().zip(&expected) {
+            assert_eq!(settled(client, sql), *expected, "{sql}");
+        }
+    }
+    for sql in SATISFIED_BY_FIRST_ROWS {
+        await_work(&cluster, client, sql, |work| work.round_trips <= 12 && work.rows_read <= 3000)?;
+    }
     Ok(())
 }
 

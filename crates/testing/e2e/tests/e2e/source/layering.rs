@@ -224,8 +224,8 @@ const RECURSIVE: &[(&str, &str, &str)] = &[
         "sql/eval",
         "aggregate cursor expression frame frame_aggregate generated identities integers join key_set limit lock \
          machine matcher measure memo merge_join modify nearest neighbors operators percentile plain_aggregate \
-         read_ahead rescan routine row_batch scalar scan sets sort sorted_groups sorted_join sorter source spill spool \
-         subquery temporary_index upsert values window",
+         read_ahead remainder rescan routine row_batch scalar scan sets sort sorted_groups sorted_join sorter source \
+         spill spool subquery temporary_index upsert values window",
         "the evaluator descends the algebra, in which expressions contain subqueries",
     ),
     ("sql/functions/json/path", "evaluate predicate", "paths and predicates contain each other"),
