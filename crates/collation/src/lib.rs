@@ -3,9 +3,11 @@
 //!
 //! Invariant: the key of a string changes only with [`atoll_model::SORT_KEY_VERSION`]. Test: `keys_are_as_recorded`.
 
+mod ascii;
 #[cfg(test)]
 mod tests;
 
+use ascii::AsciiWeights;
 use atoll_model::{Error, Result};
 use icu_collator::options::{AlternateHandling, CaseLevel, CollatorOptions, MaxVariable, Strength};
 use icu_collator::{Collator, CollatorBorrowed};
@@ -14,8 +16,14 @@ use std::cell::RefCell;
 
 const MAX_CACHED_COLLATORS: usize = 16;
 
+/// What computes the sort keys of one locale.
+struct LocaleOrder {
+    collator: CollatorBorrowed<'static>,
+    ascii: Option<AsciiWeights>,
+}
+
 thread_local! {
-    static COLLATORS: RefCell<Vec<(String, CollatorBorrowed<'static>)>> = RefCell::default();
+    static COLLATORS: RefCell<Vec<(String, LocaleOrder)>> = RefCell::default();
 }
 
 /// Checks an ICU locale.
@@ -38,18 +46,23 @@ pub fn sort_key(locale: &str, text: &str) -> Result<Vec<u8>> {
                 if cache.len() == MAX_CACHED_COLLATORS {
                     cache.clear();
                 }
-                cache.push((locale.to_owned(), collator(locale)?));
+                let (parsed, collator) = collator(locale)?;
+                let ascii = AsciiWeights::new(&parsed, &collator);
+                cache.push((locale.to_owned(), LocaleOrder { collator, ascii }));
                 cache.len() - 1
             }
         };
         let mut key = Vec::<u8>::with_capacity(2 * text.len() + 8);
-        let Ok(()) = cache[position].1.write_sort_key_to(text, &mut key);
+        let order = &cache[position].1;
+        if !order.ascii.as_ref().is_some_and(|ascii| ascii.write_sort_key(text, &mut key)) {
+            let Ok(()) = order.collator.write_sort_key_to(text, &mut key);
+        }
         Ok(key)
     })
 }
 
-/// Creates the collator for a locale such as `de-u-co-phonebk` or `de@collation=phonebook`.
-fn collator(name: &str) -> Result<CollatorBorrowed<'static>> {
+/// Parses a locale such as `de-u-co-phonebk` or `de@collation=phonebook`, and creates its collator.
+fn collator(name: &str) -> Result<(Locale, CollatorBorrowed<'static>)> {
     let invalid = || Error::invalid_value(format!("invalid ICU locale \"{name}\""));
     let locale = Locale::try_from_str(&language_tag(name)).map_err(|_| invalid())?;
     let mut options = CollatorOptions::default();
@@ -72,7 +85,8 @@ fn collator(name: &str) -> Result<CollatorBorrowed<'static>> {
             (key, _) => return Err(Error::unsupported(format!("ICU collation setting \"{key}\" is not supported"))),
         }
     }
-    Collator::try_new((&locale).into(), options).map_err(|_| invalid())
+    let collator = Collator::try_new((&locale).into(), options).map_err(|_| invalid())?;
+    Ok((locale, collator))
 }
 
 /// Converts ICU's traditional form of a locale to a BCP 47 tag.

@@ -1,6 +1,7 @@
 //! Pins the collator's code and data. Indexes store these keys, so a change needs a new `SORT_KEY_VERSION`.
 
-use super::sort_key;
+use super::ascii::{AsciiWeights, LANGUAGES};
+use super::{collator, sort_key};
 use atoll_model::{Result, SORT_KEY_VERSION};
 
 #[test]
@@ -56,6 +57,33 @@ fn keys_of_single_characters_have_the_recorded_checksums() -> Result<()> {
             }
         }
         assert_eq!(checksum, recorded, "{locale}");
+    }
+    Ok(())
+}
+
+#[test]
+fn ascii_keys_are_those_of_the_collator() -> Result<()> {
+    let printable = || ' '..='~';
+    let mut texts: Vec<String> = printable().flat_map(|a| printable().map(move |b| format!("{a}{b}"))).collect();
+    for length in 0..200 {
+        let run = "a".repeat(length);
+        texts.push(format!("{run}B{run}\tCD\n"));
+        texts.push(run);
+    }
+    for name in LANGUAGES.into_iter().chain(["en-US", "fr-CA"]) {
+        let (locale, collator) = collator(name)?;
+        let weights = AsciiWeights::new(&locale, &collator).expect("the language is listed");
+        for text in &texts {
+            let mut expected = Vec::<u8>::new();
+            let Ok(()) = collator.write_sort_key_to(text, &mut expected);
+            let mut key = Vec::new();
+            assert!(weights.write_sort_key(text, &mut key), "{text:?} in {name}");
+            assert_eq!(key, expected, "{text:?} in {name}");
+        }
+    }
+    for name in ["cs", "da", "en-u-kn", "en-US-POSIX", "es@collation=traditional"] {
+        let (locale, collator) = collator(name)?;
+        assert!(AsciiWeights::new(&locale, &collator).is_none(), "{name}");
     }
     Ok(())
 }
