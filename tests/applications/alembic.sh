@@ -41,12 +41,15 @@ migrate() {
     alembic check
 }
 
+phase create
 psql -Xqc 'CREATE SCHEMA shop'
 migrate 1
 psql -Xqc "INSERT INTO users (name) SELECT 'user' || n FROM generate_series(1, 100) n;
     INSERT INTO shop.orders (user_id, total) SELECT id, 2 FROM users"
+phase alter
 migrate 2
 expect "SELECT sum(total) FROM shop.orders WHERE details = '{}'" 200.00
+phase revert
 alembic downgrade -1
 expect 'SELECT sum(total) FROM shop.orders' 200
 alembic downgrade base

@@ -41,8 +41,10 @@ echo "select * from {{ ref('staged') }}" | tee models/{merged,replaced}.sql >/de
 echo "select customer, sum(amount) as total from {{ ref('staged') }} group by 1" >models/totals.sql
 psql -Xqc 'CREATE ROLE analyst'
 
+phase build
 printf '%s\n' id,customer,amount 1,ann,10 2,bob,20 >seeds/orders.csv
 dbt build
+phase rebuild
 printf '%s\n' id,customer,amount 1,ann,15 2,bob,20 3,ann,5 >seeds/orders.csv
 dbt build
 for model in merged replaced stored; do
@@ -51,5 +53,6 @@ done
 expect 'SELECT count(*), count(dbt_valid_to) FROM dw.history' '4|1'
 dbt build --full-refresh
 expect "SELECT total FROM dw_marts.totals WHERE customer = 'ann'" 20
+phase document
 dbt docs generate
 grep -q 'The buyer' target/catalog.json

@@ -30,15 +30,18 @@ export const posts = blog.table("posts", {
 export const emails = p.pgView("emails").as((q) => q.select({ email: users.email }).from(users));
 END
 
+phase migrate
 drizzle-kit generate
 drizzle-kit migrate
 drizzle-kit push --verbose | tee push.log
 grep -q 'No changes detected' push.log
 
+phase alter
 sed -i 's/p.smallint()/p.integer()/; s/"writer"/&, "editor"/' schema.ts
 drizzle-kit push --force
 expect "INSERT INTO users (email, role) VALUES ('a@example.com', 'editor') RETURNING id" $'1\nINSERT 0 1'
 
+phase pull
 rm -r out
 drizzle-kit pull
 grep -q 'score: integer().default(0)' out/schema.ts

@@ -3,6 +3,7 @@
 source "$(dirname "$0")/common.sh"
 install_python duckdb==1.5.5 duckdb-extension-postgres-scanner==1.5.5
 
+phase copy
 python - <<'PYTHON'
 import os
 from pathlib import Path

@@ -26,7 +26,9 @@ ISSUE_INDEXER_TYPE = db
 ENABLED = false
 INI
 
+phase migrate
 gitea migrate >migrate.log
+phase serve
 gitea admin user create --username ann --password correct-horse --email ann@example.com --must-change-password=false
 gitea web >gitea.log 2>&1 &
 

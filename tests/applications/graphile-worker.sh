@@ -11,10 +11,12 @@ module.exports = async ({ n }, { job, query }) => {
 };
 JAVASCRIPT
 
+phase migrate
 graphile-worker --schema-only
 psql -Xq -c 'CREATE TABLE done (n int)'
+phase work
 for port in "${ports[@]}"; do
-    graphile-worker --jobs 2 --connection "postgresql://$PGUSER@$PGHOST:$port/$PGDATABASE" >"worker$port.log" 2>&1 &
+    graphile-worker --jobs 2 --connection "postgresql://$PGUSER@$PGHOST:$port/$PGDATABASE" >>"worker$port.log" 2>&1 &
 done
 psql -Xq -v ON_ERROR_STOP=1 >/dev/null <<'SQL'
 SELECT graphile_worker.add_job('record', json_build_object('n', n), queue_name => CASE WHEN n > 40 THEN 'q' || n % 3 END)

@@ -36,9 +36,11 @@ databaseChangeLog:
         - createIndex: {tableName: orders, indexName: by_amount, columns: [column: {name: amount, descending: true}]}
 END
 
+phase migrate
 liquibase update --changelog-file=changelog.yaml
 expect 'SELECT count(*) FROM databasechangelog' 2
 
+phase copy
 liquibase generate-changelog --changelog-file=generated.yaml
 psql -Xqc 'CREATE DATABASE copied'
 liquibase update --changelog-file=generated.yaml --url="$server/copied"
@@ -49,5 +51,6 @@ PGDATABASE=copied expect "SELECT nextval('tickets'), obj_description('users'::re
     (SELECT confrelid::regclass FROM pg_constraint WHERE conname = 'buyer'), count(*) FROM names" \
     '100|The customers|by_amount|users|0'
 
+phase revert
 liquibase rollback-count --count=2 --changelog-file=changelog.yaml
 expect "SELECT count(*), to_regclass('users') IS NULL FROM databasechangelog" '0|t'

@@ -3,7 +3,8 @@
 #
 # Input: PAGILA (a checkout of github.com/devrimgunduz/pagila), and POSTGRES (the URL of a scratch server's superuser
 # "postgres", without a database). The databases pagila_before and pagila_after on that server are replaced.
-pagila=$(realpath "${PAGILA:?}")
+[[ ${PAGILA:-} && ${POSTGRES:-} ]] || { echo 'pagila: skipped, because PAGILA or POSTGRES is not set' && exit 77; }
+pagila=$(realpath "$PAGILA")
 source "$(dirname "$0")/common.sh"
 
 for database in pagila_before pagila_after; do

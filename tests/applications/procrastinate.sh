@@ -32,11 +32,13 @@ def defer():
 PYTHON
 export PYTHONPATH=$work PROCRASTINATE_APP=tasks.app
 
+phase migrate
 procrastinate schema --apply
 procrastinate healthchecks
 psql -Xq -c 'CREATE TABLE done (n int)'
+phase work
 for port in "${ports[@]}"; do
-    PGPORT=$port procrastinate worker --concurrency 2 >"worker$port.log" 2>&1 &
+    PGPORT=$port procrastinate worker --concurrency 2 >>"worker$port.log" 2>&1 &
 done
 eventually expect 'SELECT count(*) FROM procrastinate_workers' 3
 python -c 'import tasks; tasks.defer()'

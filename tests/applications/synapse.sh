@@ -17,8 +17,10 @@ enable_registration: true
 enable_registration_without_verification: true
 YAML
 generate_signing_key -o signing.key
+phase migrate
 update_synapse_database --database-config homeserver.yaml --run-background-updates >migrations.log 2>&1
 expect 'SELECT count(*) FROM background_updates' 0
+phase serve
 python -m synapse.app.homeserver -c homeserver.yaml >synapse.log 2>&1 &
 
 # request TOKEN METHOD PATH [BODY]

@@ -10,8 +10,10 @@ DATABASES = {"default": {"ENGINE": "django.db.backends.postgresql", "NAME": "$PG
 WAGTAIL_ENABLE_UPDATE_CHECK = False
 WAGTAIL_GRAVATAR_PROVIDER_URL = None
 PYTHON
+phase migrate
 python manage.py migrate >"$work/migrate.log"
 
+phase serve
 python manage.py shell -c '
 from django.contrib.auth.models import User
 from django.core.management import call_command
