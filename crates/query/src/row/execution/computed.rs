@@ -36,7 +36,8 @@ pub(crate) async fn write(
     }
     fill_keys(plan, cx, table, changes.iter_mut().filter_map(versions).map(|(_, row)| row))?;
     let mode = rules.map_or(WriteMode::Plain, WriteMode::WithRules);
-    if table.indexes.iter().all(|index| index.hidden.is_empty() || table.is_shadow_index(index.id)) {
+    let has_new_rows = changes.iter().any(|change| !matches!(change, RowChange::Delete(_)));
+    if !has_new_rows || table.indexes.iter().all(|index| index.hidden.is_empty() || table.is_shadow_index(index.id)) {
         return cx.txn.write(table, changes, mode).await;
     }
     let computer = Computer::new(plan, cx, table)?;
