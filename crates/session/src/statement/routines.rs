@@ -7,6 +7,7 @@ use atoll_model::{Catalog, DatabaseId, RelationId};
 use atoll_query::routines::{self, Code};
 use atoll_query::row::RowPlan;
 use atoll_sql::algebra::Routine;
+use atoll_sql::syntax::Parsed;
 use atoll_sql::types::RowType;
 use parking_lot::Mutex;
 use std::collections::HashMap;
@@ -14,6 +15,10 @@ use std::sync::Arc;
 
 /// Maximum number of routines, of signatures and of conversions, that a session caches.
 const MAX_ENTRIES: usize = 512;
+
+/// Maximum number of texts of EXECUTE that a session caches, and their maximum length. Many never run again.
+const MAX_DYNAMIC_ENTRIES: usize = 32;
+const MAX_DYNAMIC_BYTES: usize = 4096;
 
 /// The plan of one statement of a routine.
 pub(crate) struct CachedPlan {
@@ -38,6 +43,13 @@ pub(crate) struct Compiled {
     pub(crate) plans: Vec<PlanSlot>,
 }
 
+/// The statements in the text of an EXECUTE, each with a slot for its plan.
+pub(crate) struct DynamicSql {
+    pub(crate) statements: Vec<(Parsed, PlanSlot)>,
+    /// The number of values after USING.
+    pub(crate) value_count: usize,
+}
+
 /// Identifies one compilation of a routine. The types of its variables depend on those of its arguments and its
 /// trigger.
 #[derive(PartialEq, Eq, Hash)]
@@ -60,9 +72,24 @@ pub(crate) struct RoutineCache {
     pub(crate) conversions: HashMap<(u32, u32, i32), Arc<RowPlan>>,
     /// The plans of the fixed statements on large objects.
     pub(super) large_objects: HashMap<(DatabaseId, &'static str), Arc<RowPlan>>,
+    dynamic: HashMap<String, Arc<DynamicSql>>,
 }
 
 impl RoutineCache {
+    pub(crate) fn dynamic(&self, text: &str, value_count: usize) -> Option<Arc<DynamicSql>> {
+        self.dynamic.get(text).filter(|sql| sql.value_count == value_count).cloned()
+    }
+
+    pub(crate) fn add_dynamic(&mut self, text: &str, sql: &Arc<DynamicSql>) {
+        if text.len() > MAX_DYNAMIC_BYTES {
+            return;
+        }
+        if self.dynamic.len() >= MAX_DYNAMIC_ENTRIES {
+            self.dynamic.clear();
+        }
+        self.dynamic.insert(text.to_owned(), sql.clone());
+    }
+
     /// Empties the cache if it is full or belongs to another catalog.
     pub(crate) fn for_catalog(&mut self, catalog: &Arc<Catalog>) -> &mut Self {
         let is_full = self.routines.len().max(self.signatures.len()).max(self.conversions.len()) >= MAX_ENTRIES;

@@ -7,7 +7,7 @@ use crate::routines::convert::Typed;
 use crate::routines::statements::{self, Names, Output, Source};
 use crate::statement::cursors::Cursor;
 use crate::statement::routine_rows::RoutineRows;
-use crate::statement::routines::PlanSlot;
+use crate::statement::routines::{DynamicSql, PlanSlot};
 use atoll_model::{Error, ErrorKind, Result};
 use atoll_query::row::{RowSpool, RowTracker};
 use atoll_sql::algebra::{RoutineCall, RowIds};
@@ -34,11 +34,9 @@ async fn run(i: &mut Interpreter<'_>, command: &Command, row_ids: RowIds) -> Res
         // The client's statement may have passed the secret of this text as an argument.
         i.frame.cx.view.session.audit.note_text(&text);
     }
-    // A misspelled keyword can keep a secret from being recognized.
-    let parsed = syntax::parse(&text).inspect_err(|_| i.frame.cx.view.session.audit.hide_values())?;
+    let sql = parse(i, &text, values.len(), row_ids)?;
     let mut last = Output::default();
-    for Parsed { statement, .. } in &parsed {
-        let slot = &PlanSlot::default();
+    for (Parsed { statement, .. }, slot) in &sql.statements {
         let control = i.frame.control.take();
         let source = Source {
             statement,
@@ -59,6 +57,26 @@ async fn run(i: &mut Interpreter<'_>, command: &Command, row_ids: RowIds) -> Res
         last = result.map_err(|error| within_statement(error, &text))?;
     }
     Ok(last)
+}
+
+/// Returns the statements of EXECUTE. Queries and changes keep their plans for the next run of the same text.
+fn parse(i: &Interpreter<'_>, text: &str, value_count: usize, row_ids: RowIds) -> Result<Arc<DynamicSql>> {
+    let cx = &i.frame.cx;
+    let cache = &cx.view.session.routine_cache;
+    // A plan is not checked against these.
+    let can_share = row_ids == RowIds::None && i.frame.run.transition_tables.is_empty();
+    if can_share && let Some(sql) = cache.lock().dynamic(text, value_count) {
+        return Ok(sql);
+    }
+    // A misspelled keyword can keep a secret from being recognized.
+    let parsed = syntax::parse(text).inspect_err(|_| cx.view.session.audit.hide_values())?;
+    let is_cached = can_share && parsed.iter().all(|own| matches!(own.statement, Statement::Dml(_)));
+    let statements = parsed.into_iter().map(|own| (own, PlanSlot::default())).collect();
+    let sql = Arc::new(DynamicSql { statements, value_count });
+    if is_cached {
+        cache.lock().add_dynamic(text, &sql);
+    }
+    Ok(sql)
 }
 
 /// Runs a statement that must return rows.
