@@ -108,6 +108,12 @@ impl Definitions {
         }
     }
 
+    /// Like [`Definitions::new`], but binds no generated columns or index expressions. That is enough to bind an
+    /// expression over a row, and much cheaper for a table that has many.
+    pub fn without_computed(catalog: Arc<Catalog>) -> Self {
+        Definitions { binds_computed: false, ..Definitions::new(catalog) }
+    }
+
     /// Returns the catalog.
     pub fn catalog(&self) -> &Arc<Catalog> {
         &self.catalog
@@ -335,7 +341,7 @@ impl<'a> CatalogSchema<'a> {
         let catalog = self.catalog();
         indexes::add_indexes(catalog, table, &mut translated);
         if self.definitions.binds_computed && table.has_computed_columns() {
-            let plain = Definitions { binds_computed: false, ..Definitions::new(catalog.clone()) };
+            let plain = Definitions::without_computed(catalog.clone());
             let schema = CatalogSchema::stored(&plain, catalog.schemas().database_of(table.name.schema()));
             let context = Context { schema: &schema, settings: &DEFINITION_SETTINGS, text: "" };
             translated.computed = ComputedBinder { context, catalog, table, row: Arc::new(translated.clone()) }.bind();

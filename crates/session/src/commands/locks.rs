@@ -85,7 +85,14 @@ pub(super) fn footprint_of(before: &Catalog, after: Catalog, steps: &[DdlStep]) 
         used.extend(extensions.filter_map(|extension| Some(after.extension(database, extension.name)?.id)));
     }
     if !footprint.texts.is_empty() {
-        let definitions = Definitions::new(Arc::new(after));
+        let after = Arc::new(after);
+        let are_expressions = footprint.texts.iter().all(|(object, _)| {
+            matches!(
+                object,
+                ObjectId::Column(..) | ObjectId::Default(..) | ObjectId::Index(..) | ObjectId::Constraint(..)
+            )
+        });
+        let definitions = if are_expressions { Definitions::without_computed(after) } else { Definitions::new(after) };
         for (object, texts) in &footprint.texts {
             used.extend(
                 references::dependencies_of_texts(&definitions, object, texts).iter().filter_map(ObjectId::root),
