@@ -10,6 +10,7 @@ use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, Result};
 use atoll_ports::site::{Branch, BranchOptions, Site};
 use std::sync::Arc;
+use tokio::sync::OnceCell;
 
 /// Access to the home site.
 #[derive(Clone)]
@@ -44,6 +45,22 @@ impl Home {
         let branch = self.coordinator_branch(epoch).await?;
         let number = allocate_incarnation(&*branch)?;
         branch.commit().await.map(|_| number)
+    }
+}
+
+/// A [`Home::branch`] that begins when it is first read. In a cluster, each new one costs a round of requests.
+pub(crate) struct LazyHomeBranch<'a> {
+    home: &'a Home,
+    branch: OnceCell<Arc<dyn Branch>>,
+}
+
+impl<'a> LazyHomeBranch<'a> {
+    pub(crate) fn new(home: &'a Home) -> Self {
+        LazyHomeBranch { home, branch: OnceCell::new() }
+    }
+
+    pub(crate) async fn get(&self) -> Result<Arc<dyn Branch>> {
+        self.branch.get_or_try_init(|| self.home.branch()).await.cloned()
     }
 }
 

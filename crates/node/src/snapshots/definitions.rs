@@ -7,10 +7,11 @@
 //! Invariant: the stored time of a changed table is not before the timestamp of the change. That of an index is not
 //! before the timestamp of the entries that its build has written.
 
-use super::layouts::{self, Cause};
+use super::layouts::{self, Cause, Replaced};
 use crate::concurrency::snapshot_registry::{DefinitionTimes, Snapshot, TablePart};
 use crate::metadata::persist;
 use crate::shared::context::NodeContext;
+use crate::shared::home::LazyHomeBranch;
 use atoll_model::{Catalog, CatalogVersion, Column, CommitTime, Error, ErrorKind, Fragment, RelationId, Result, Table};
 use atoll_ports::site::{Branch, BranchOptions};
 use atoll_ports::task::delay_point;
@@ -125,6 +126,7 @@ fn cause(base: &Catalog, next: &Catalog, table: RelationId) -> Cause {
 pub(crate) async fn record_change(
     node: &NodeContext,
     home: &dyn Branch,
+    newest: &LazyHomeBranch<'_>,
     base: &Catalog,
     next: &Catalog,
     has_written: bool,
@@ -155,19 +157,20 @@ pub(crate) async fn record_change(
         }
         return Ok(false);
     }
+    let mut replaced = Vec::new();
     for (table, part) in parts {
         if part == TablePart::Layout {
-            // `home` may have an older snapshot.
             let previous: Option<Record> =
-                persist::read(&*node.home.branch().await?, DESCRIPTION, &key(table, part), FORMAT)?;
+                persist::read(&*newest.get().await?, DESCRIPTION, &key(table, part), FORMAT)?;
             let since = previous.map(|previous| previous.since).unwrap_or_default();
-            // The repair of a replica must not depend on the timestamp service.
-            if let Err(error) = layouts::record(node, home, base, table, since, cause(base, next, table)).await {
-                tracing::warn!(%error, "could not keep the earlier layout of a table for AS OF SYSTEM TIME");
-            }
+            replaced.push(Replaced { table, since, cause: cause(base, next, table) });
         }
         Record { table, part, since: CommitTime::at(now + PROVISIONAL_LEAD_MICROS), is_provisional: true }
             .write(home)?;
+    }
+    // The repair of a replica must not depend on the timestamp service.
+    if let Err(error) = layouts::record(node, home, base, replaced).await {
+        tracing::warn!(%error, "could not keep the earlier layout of a table for AS OF SYSTEM TIME");
     }
     Ok(true)
 }
@@ -187,7 +190,7 @@ pub(crate) async fn confirm_change(
     let home = node.home.site.begin(BranchOptions { synchronous_commit: false, ..BranchOptions::default() }).await?;
     for (table, part) in replaced_parts(base, next) {
         Record { table, part, since, is_provisional: false }.write(&*home)?;
-        if part == TablePart::Layout && !may_have_written {
+        if part == TablePart::Layout && !may_have_written && cause(base, next, table) == Cause::NewPlacement {
             layouts::extend(&*home, base, table, since)?;
         }
     }

@@ -102,26 +102,41 @@ fn has_history(node: &NodeContext, catalog: &Catalog, table: &Table) -> bool {
         && table.fragments.iter().all(|own| !own.lost && own.replicas.iter().all(keeps_versions))
 }
 
-/// Writes the layout that a table has had in `base` since a time to the branch that replaces it.
+/// A table whose layout a commit replaces.
+pub(super) struct Replaced {
+    pub(super) table: RelationId,
+    /// The time from which it has had that layout.
+    pub(super) since: CommitTime,
+    pub(super) cause: Cause,
+}
+
+/// Writes the layouts that tables have in `base` to the branch that replaces them.
 pub(super) async fn record(
     node: &NodeContext,
     home: &dyn Branch,
     base: &Catalog,
-    id: RelationId,
-    since: CommitTime,
-    cause: Cause,
+    replaced: Vec<Replaced>,
 ) -> Result<()> {
-    let Some(table) = base.tables().get(&id).filter(|table| has_history(node, base, table)) else { return Ok(()) };
-    if cause == Cause::NewRows && base.schemas().is_temporary(table.name.schema()) {
+    let mut kept = Vec::new();
+    for Replaced { table, since, cause } in replaced {
+        let Some(table) = base.tables().get(&table).filter(|table| has_history(node, base, table)) else { continue };
+        if cause == Cause::NewPlacement || !base.schemas().is_temporary(table.name.schema()) {
+            kept.push((table, since, cause));
+        }
+    }
+    if kept.is_empty() {
         return Ok(());
     }
     let until = super::now(node).await?;
-    // New rows are visible from the commit on, so that period must end before it.
-    let is_provisional = cause == Cause::NewPlacement;
-    let mut layout =
-        Layout { table: Table::clone(table), version: base.version(), since, until, is_provisional, cause };
-    layout.table.repartitioning.in_progress = None;
-    persist::write(home, &key(id, base.version()), FORMAT, &layout)
+    for (table, since, cause) in kept {
+        // New rows are visible from the commit on, so that period must end before it.
+        let is_provisional = cause == Cause::NewPlacement;
+        let mut layout =
+            Layout { table: Table::clone(table), version: base.version(), since, until, is_provisional, cause };
+        layout.table.repartitioning.in_progress = None;
+        persist::write(home, &key(table.id, base.version()), FORMAT, &layout)?;
+    }
+    Ok(())
 }
 
 /// Extends the period of a replaced layout to a time before the first write to its successor.

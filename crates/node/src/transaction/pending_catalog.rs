@@ -9,6 +9,7 @@ use crate::metadata::persist::{self, PURGES, Purge};
 use crate::shared::catalog::CatalogLockGuard;
 use crate::shared::catalog_checks::has_replica;
 use crate::shared::context::NodeContext;
+use crate::shared::home::LazyHomeBranch;
 use crate::shared::publish;
 use crate::sites::groups::{decisions, log_fragment};
 use crate::snapshots::definitions;
@@ -223,13 +224,14 @@ impl CatalogOverlay {
         has_written: bool,
     ) -> Result<WrittenChange> {
         let catalog = &self.shared.catalog;
-        // On a standalone server, `branch` may have an older snapshot, and may validate its reads.
-        let newest = if node.role.term.is_none() { Some(node.home.branch().await?) } else { None };
-        let stored = newest.as_deref().unwrap_or(branch);
+        // `branch` may have an older snapshot, and may validate its reads. The catalog lock excludes other writers.
+        let newest = LazyHomeBranch::new(&node.home);
+        // A node whose metadata is behind only stores the catalog whole.
+        let stored = if node.role.term.is_none() { Some(newest.get().await?) } else { None };
+        let stored = stored.as_deref().unwrap_or(branch);
         persist::write_catalog_change(persist::meta(stored)?, persist::meta(branch)?, &self.base, catalog)?;
-        drop(newest);
         let has_provisional_times =
-            Box::pin(definitions::record_change(node, branch, &self.base, catalog, has_written)).await?;
+            Box::pin(definitions::record_change(node, branch, &newest, &self.base, catalog, has_written)).await?;
         let replicas = changed_replicas(catalog, &self.base);
         let mut dropped: Vec<Purge> = changed_replicas(&self.base, catalog).difference(&replicas).copied().collect();
         // A discarded fragment may live on in another table: a rebuilt one, or the target of a transfer.
@@ -244,11 +246,7 @@ impl CatalogOverlay {
             persist::remove(branch, &persist::roster_key(group.id))?;
         }
         if !dropped.is_empty() {
-            // Read the list from a new branch, because `branch` may have an older snapshot. The catalog lock excludes
-            // concurrent changes.
-            let newest = node.home.branch().await?;
-            let mut list = persist::purges(&*newest)?;
-            newest.rollback();
+            let mut list = persist::purges(&*newest.get().await?)?;
             list.extend(&dropped);
             persist::write(branch, PURGES, persist::PURGES_FORMAT, &list)?;
         }

@@ -7,6 +7,7 @@ use std::io;
 
 const DISTRIBUTED_COMMITS: &str = "atoll_distributed_commits_total";
 const JOURNAL_FLUSHES: &str = "atoll_storage_flushes_total{file=\"journal\"}";
+const RAFT_REQUESTS: &str = "atoll_cluster_requests_total{service=\"consensus\"}";
 
 /// A migration. `#` distinguishes its runs.
 const MIGRATION: [&str; 15] = [
@@ -76,6 +77,26 @@ fn index_of_an_empty_table_costs_a_node_one_flush() -> TestResult {
         }
     }
     Err("no index was created with one flush".into())
+}
+
+/// Heartbeats are requests too, so the best statement counts.
+#[test]
+fn truncate_needs_no_request_for_each_table() -> TestResult {
+    const TABLES: u64 = 60;
+    let cluster = Cluster::start(3);
+    let node = cluster.node(1);
+    let client = &mut connect(node);
+    let names: Vec<String> = (0..TABLES).map(|number| format!("t{number}")).collect();
+    let definitions: Vec<String> = names.iter().map(|name| format!("CREATE TABLE {name} (a int)")).collect();
+    run(client, &definitions.join(";"));
+    for _ in 0..10 {
+        let before = node.counter(RAFT_REQUESTS)?;
+        run(client, &format!("TRUNCATE {}", names.join(", ")));
+        if (1..TABLES).contains(&(node.counter(RAFT_REQUESTS)? - before)) {
+            return Ok(());
+        }
+    }
+    Err("each TRUNCATE sent as many requests as it had tables".into())
 }
 
 #[test]
