@@ -158,9 +158,15 @@ pub(crate) fn assemble_catalog(get: Lookup<'_>) -> Result<Option<Catalog>> {
 }
 
 /// Stores the successor of `base` in `target`. `base` must be the latest stored catalog, which `stored` shows.
+/// Returns the encoded delta.
 ///
 /// The whole catalog is written only after deltas of the same size, so the average cost does not depend on that size.
-pub(crate) fn write_catalog_change(stored: &dyn Meta, target: &dyn Meta, base: &Catalog, next: &Catalog) -> Result<()> {
+pub(crate) fn write_catalog_change(
+    stored: &dyn Meta,
+    target: &dyn Meta,
+    base: &Catalog,
+    next: &Catalog,
+) -> Result<Vec<u8>> {
     let delta = encode_catalog_delta(base, next)?;
     let allowance: Option<(CatalogVersion, usize)> = stored
         .get(DELTA_ALLOWANCE)?
@@ -169,14 +175,14 @@ pub(crate) fn write_catalog_change(stored: &dyn Meta, target: &dyn Meta, base: &
     let remaining = match allowance {
         Some((version, bytes)) if version == base.version() && delta.len() <= bytes => {
             let remaining = bytes - delta.len();
-            target.put(&catalog_delta_key(base.version()), Some(delta));
+            target.put(&catalog_delta_key(base.version()), Some(delta.clone()));
             remaining
         }
         // An older release must reject the whole catalog, because it would ignore the deltas.
         _ => write_whole_catalog(stored, target, next, CATALOG_DELTA_FORMAT)?.max(MIN_DELTA_ALLOWANCE_BYTES),
     };
     target.put(DELTA_ALLOWANCE, Some(encode(DELTA_ALLOWANCE_FORMAT, &(next.version(), remaining))?));
-    Ok(())
+    Ok(delta)
 }
 
 /// Stores the catalog without deltas, in the oldest possible format. The caller must hold the catalog lock.

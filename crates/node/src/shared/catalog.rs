@@ -5,7 +5,7 @@
 use crate::cluster::role::ClusterRole;
 use crate::cluster::term::{ClusterLockGuard, NodeRequest, Resource};
 use crate::metadata::indexed_catalog::IndexedCatalog;
-use crate::metadata::persist::{self, Purge};
+use crate::metadata::persist::Purge;
 use arc_swap::ArcSwap;
 use atoll_model::{Catalog, CatalogVersion, FragmentId, RelationId, Result, SiteId, probes};
 use atoll_protocol::locks::Mode;
@@ -135,20 +135,13 @@ impl CatalogManager {
     }
 
     /// Sends a committed change of the catalog to the other nodes, and waits until it is current on all of them.
-    pub(crate) async fn broadcast_change(&self, base: &Catalog, next: &IndexedCatalog, dropped: Vec<Purge>) {
+    pub(crate) async fn broadcast_change(&self, version: CatalogVersion, delta: Vec<u8>, dropped: Vec<Purge>) {
         let Some(term) = &self.role.term else { return };
-        match persist::encode_catalog_delta(base, next) {
-            Ok(delta) => term.broadcast(&NodeRequest::CatalogDelta(delta, dropped)).await,
-            // End the term. The next term starts from the stored catalog.
-            Err(error) => {
-                tracing::error!(%error, "could not encode the committed catalog for other nodes");
-                term.end();
-            }
-        }
+        term.broadcast(&NodeRequest::CatalogDelta(delta, dropped)).await;
         if term.check_lease().is_ok()
             && let Some(mut audit) = term.audit()
         {
-            audit.record_broadcast(next.version());
+            audit.record_broadcast(version);
         }
     }
 

@@ -49,6 +49,7 @@ pub(super) struct CatalogOverlay {
 /// What the publication of a catalog needs to know about its commit.
 #[derive(Default)]
 pub(super) struct WrittenChange {
+    delta: Vec<u8>,
     dropped: Vec<Purge>,
     has_provisional_times: bool,
 }
@@ -229,7 +230,7 @@ impl CatalogOverlay {
         // A node whose metadata is behind only stores the catalog whole.
         let stored = if node.role.term.is_none() { Some(newest.get().await?) } else { None };
         let stored = stored.as_deref().unwrap_or(branch);
-        persist::write_catalog_change(persist::meta(stored)?, persist::meta(branch)?, &self.base, catalog)?;
+        let delta = persist::write_catalog_change(persist::meta(stored)?, persist::meta(branch)?, &self.base, catalog)?;
         let has_provisional_times =
             Box::pin(definitions::record_change(node, branch, &newest, &self.base, catalog, has_written)).await?;
         let replicas = changed_replicas(catalog, &self.base);
@@ -258,12 +259,12 @@ impl CatalogOverlay {
         for sequence in sequences_only_in(&self.base, catalog) {
             persist::remove(branch, &persist::sequence_key(sequence.id))?;
         }
-        Ok(WrittenChange { dropped, has_provisional_times })
+        Ok(WrittenChange { delta, dropped, has_provisional_times })
     }
 
     /// Publishes the committed catalog on all nodes.
     pub(super) async fn publish(&self, node: &NodeContext, written: WrittenChange) {
-        let WrittenChange { dropped, has_provisional_times } = written;
+        let WrittenChange { delta, dropped, has_provisional_times } = written;
         for sequence in sequences_only_in(&self.shared, &self.base) {
             match &node.role.term {
                 Some(_) => node.sequences.remove_counter(sequence.id),
@@ -279,7 +280,7 @@ impl CatalogOverlay {
         );
         publish::apply_committed(node, self.shared.clone(), dropped.clone());
         delay_point("catalog: between the publication and the broadcast").await;
-        node.catalog.broadcast_change(&self.base, &self.shared, dropped).await;
+        node.catalog.broadcast_change(self.shared.version(), delta, dropped).await;
         if !has_provisional_times {
             return;
         }
