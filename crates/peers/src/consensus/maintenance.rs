@@ -8,13 +8,14 @@ use super::message::{Lags, LeaderReply, LeaderRequest};
 use super::peer::{Peer, stopped};
 use atoll_model::invariant;
 use atoll_ports::task::spawn_essential;
+use futures::FutureExt as _;
 use openraft::error::Fatal;
-use openraft::metrics::{RaftServerMetrics, WaitError};
-use openraft::{BasicNode, ChangeMembers, RaftMetrics, ServerState};
+use openraft::metrics::RaftServerMetrics;
+use openraft::{BasicNode, ChangeMembers, ServerState};
 use rand::seq::SliceRandom as _;
 use std::time::Duration;
 use tokio::sync::watch;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 /// Log size in bytes that triggers a snapshot, regardless of the number of entries.
 const MAX_LOG_BYTES: usize = 64 << 20;
@@ -55,10 +56,9 @@ pub(super) async fn run(peer: Peer, log: Log) {
     let raft = &peer.raft;
     let mut joint = None;
     let mut rounds_since_refresh = 0;
-    let has_stopped = |metrics: &RaftMetrics<u64, BasicNode>| metrics.running_state.is_err();
-    while let Err(WaitError::Timeout(..)) =
-        raft.wait(Some(MAINTENANCE_INTERVAL)).metrics(has_stopped, "replica has stopped").await
-    {
+    // This watch closes when Raft stops. Unlike the other metrics, it does not change with every message.
+    let mut server_metrics = raft.server_metrics();
+    while timeout(MAINTENANCE_INTERVAL, server_metrics.wait_for(|_| false).map(drop)).await.is_err() {
         let round = async {
             if log.bytes() > MAX_LOG_BYTES {
                 compact_log(raft).await?;
