@@ -173,7 +173,7 @@ pub(crate) async fn host_call(
     let is_current = || node.catalog.latest().version() == call.scope.catalog;
     let answer = answer.filter(|answer| answer.result.is_ok() || (is_served() && is_current()));
     if answer.as_ref().is_some_and(|answer| answer.result.is_err()) {
-        txn.channel_commands.if_used(|commands| commands.rollback_to(0));
+        txn.truncate_channel_commands(0);
     }
     let outcome = match answer.zip(effects(&txn)) {
         Some((answer, effects)) => CallOutcome::Answered(Box::new(answer), effects),

@@ -48,6 +48,14 @@ impl Publishing for Txn {
         self.channel_commands.lock().push(command)
     }
 
+    fn channel_command_count(&self) -> usize {
+        self.channel_commands.if_used(|commands| commands.savepoint()).unwrap_or(0)
+    }
+
+    fn truncate_channel_commands(&self, count: usize) {
+        self.channel_commands.if_used(|commands| commands.rollback_to(count));
+    }
+
     fn has_events(&self) -> bool {
         self.has_events.load(Ordering::Relaxed)
     }

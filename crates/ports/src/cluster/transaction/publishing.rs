@@ -24,6 +24,12 @@ pub trait Publishing: Send + Sync {
     /// `ProgramLimit`, or `CannotConnectNow` for a notification that could not reach the other nodes.
     fn queue_channel_command(&self, command: ChannelCommand) -> Result<()>;
 
+    /// Returns the number of recorded channel commands.
+    fn channel_command_count(&self) -> usize;
+
+    /// Discards all but the first `count` channel commands. Unlike a rollback to a savepoint, it releases no locks.
+    fn truncate_channel_commands(&self, count: usize);
+
     /// Returns true if the transaction has written events to a topic that has consumers.
     fn has_events(&self) -> bool;
 

@@ -1,6 +1,7 @@
 //! Runs a statement that writes, locks or calls volatile routines, and starts it again if its snapshot proves stale.
 //!
-//! Invariant: no write of an abandoned attempt remains. Statement triggers and AFTER triggers fire only once.
+//! Invariant: no write or notification of an abandoned attempt remains. Statement triggers and AFTER triggers fire only
+//! once.
 
 use super::backend::TransactionBackend;
 use super::batch::{self, Parts, better_error};
@@ -36,7 +37,12 @@ pub(crate) fn run<'a>(
 ) -> BoxFuture<'a, Result<Outcome>> {
     Box::pin(async move {
         let writes = cx.nesting.writes();
+        let channel_commands = plan.has_effects.then(|| cx.txn.channel_command_count());
         run_with_triggers(plan, route, cx, parameters).await.map_err(|error| {
+            // The caller may start the statement again.
+            if let Some(count) = channel_commands {
+                cx.txn.truncate_channel_commands(count);
+            }
             let error = plan.redact(error, &*cx.txn);
             if cx.nesting.writes() == writes { error } else { error.after_effects() }
         })
@@ -107,6 +113,7 @@ async fn repeat(
     let mut missed_tables: Option<Box<MissedTables>> = None;
     let mut latest_versions = None;
     let mark = cx.mark_cursors(plan);
+    let channel_commands = plan.has_effects.then(|| cx.txn.channel_command_count());
     loop {
         let mut backend = TransactionBackend::new(plan, cx, false);
         let writes = cx.nesting.writes();
@@ -170,6 +177,9 @@ async fn repeat(
             missed_tables.get_or_insert_default().add(&changes.table);
         }
         cx.rewind_cursors(mark.as_ref())?;
+        if let Some(count) = channel_commands {
+            cx.txn.truncate_channel_commands(count);
+        }
         restarts.count().await?;
         if backend.has_locked_many_rows() {
             restarts.count_large()?;

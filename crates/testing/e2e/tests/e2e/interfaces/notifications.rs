@@ -39,6 +39,25 @@ fn check_notifications(mut listener: Client, mut sender: Client) {
     assert!(received(listener, sender).is_empty());
 }
 
+/// A statement that has waited for a row notifies only of that row's latest version.
+fn check_concurrent_update(server: &dyn Server) {
+    let listener = &mut connect(server);
+    let holder = &mut connect(server);
+    let sender = &mut connect(server);
+    run(listener, "LISTEN marker; LISTEN jobs");
+    run(holder, "CREATE TABLE jobs (id int PRIMARY KEY, n int); INSERT INTO jobs VALUES (1, 0), (2, 0)");
+    run(holder, "BEGIN; UPDATE jobs SET n = id * 10");
+    run(sender, "BEGIN; NOTIFY jobs, 'earlier'");
+    std::thread::scope(|scope| {
+        scope.spawn(|| run(sender, "UPDATE jobs SET n = n + id WHERE n < 15 RETURNING pg_notify('jobs', n::text)"));
+        let waiting = "SELECT count(*) FROM pg_stat_activity WHERE cardinality(pg_blocking_pids(pid)) > 0";
+        await_query_result(listener, waiting, &["1"]);
+        run(holder, "COMMIT");
+    });
+    run(sender, "COMMIT");
+    assert_eq!(received(listener, sender), ["jobs:earlier", "jobs:11"]);
+}
+
 fn check_termination(server: &dyn Server) {
     let mut admin = connect(server);
     let mut idle = connect(server);
@@ -63,6 +82,7 @@ fn check_termination(server: &dyn Server) {
 fn standalone_server_behaves_like_postgres() {
     for server in [&PostgreSql::start() as &dyn Server, &Atoll::start()] {
         check_notifications(connect(server), connect(server));
+        check_concurrent_update(server);
         check_termination(server);
     }
 }
