@@ -5,7 +5,7 @@
 //! - The summary is written last, so an interrupted backup is invisible.
 //! - A backup reuses only the chunks of its cluster's newest backup and of later attempts, which retention keeps.
 //! - A fragment is skipped only if that newest backup has it in the same version, with the same columns, and in chunks
-//!   that are still intact. Times play no part in this decision.
+//!   that are still intact. Times can only cause a scan.
 
 use crate::blobs::{self, BlobStores, CONCURRENT_BLOBS};
 use crate::chunk::{ChunkEncoder, EncodedChunk};
@@ -30,6 +30,7 @@ use futures::future::try_join;
 use serde::Serialize;
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::time::Instant;
 
 /// The number of chunks that are compressed and uploaded, or checked, at a time.
@@ -44,6 +45,8 @@ pub struct BackupOptions {
     pub full: bool,
     /// True to store changed chunks as deltas. The retention of release 0.5.0 would remove their bases.
     pub allows_deltas: bool,
+    /// The age from which a chunk no longer serves as a base. A base keeps rows that have been deleted since.
+    pub max_base_age: Option<Duration>,
     /// Marks the backup as salvaged, with these problems. Unreadable blobs are then added instead of causing an error.
     pub salvage: Option<Vec<String>>,
 }
@@ -312,6 +315,7 @@ impl BackupWriter<'_> {
         self.versions.extend(version.map(|version| (fragment, version)));
         let unchanged = version.and_then(|version| self.previous.as_ref()?.unchanged_chunks(table, fragment, version));
         if let Some(chunks) = unchanged
+            && chunks.iter().flat_map(|chunk| &chunk.base).all(|base| self.is_recent(base))
             && are_intact(self.store, &chunks).await
         {
             probes::rare("backup: an unchanged fragment is skipped");
@@ -325,6 +329,11 @@ impl BackupWriter<'_> {
         self.write_fragment(table, fragment).await
     }
 
+    /// Returns true if an object is young enough for a base.
+    fn is_recent(&self, object: &ObjectRef) -> bool {
+        self.options.max_base_age.is_none_or(|limit| object.age().is_some_and(|age| age <= limit))
+    }
+
     fn next_key(&self, table: RelationId) -> ChunkKey {
         (table, self.chunks.len() + self.uploads.len())
     }
@@ -332,6 +341,7 @@ impl BackupWriter<'_> {
     async fn write_fragment(&mut self, table: &Arc<Table>, fragment: FragmentId) -> Result<()> {
         let previous = self.previous.as_ref().filter(|_| self.options.allows_deltas);
         let mut bases = previous.map(|manifest| manifest.bases(table.id, fragment)).unwrap_or_default();
+        bases.retain(|_, base| self.is_recent(base));
         let mut batches = self.snapshot.scan(table, fragment).await?;
         let mut encoder = ChunkEncoder::new(table);
         let mut next = batches.try_next().await?;

@@ -4,13 +4,14 @@
 
 use crate::delta;
 use crate::envelope::corrupted;
-use atoll_model::{Catalog, ClusterId, FragmentId, RelationId, Result, Table};
+use atoll_model::{Catalog, ClusterId, FragmentId, RelationId, Result, Table, clock};
 use atoll_ports::change_log::LogPosition;
 use atoll_ports::cluster::FragmentVersion;
 use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
+use std::time::Duration;
 
 /// The format of summaries, manifests and chunks. A manifest's envelope has [`Manifest::format`] instead.
 pub(crate) const BACKUP_FORMAT: u32 = 1;
@@ -33,6 +34,15 @@ pub struct ObjectRef {
     pub bytes: u64,
     /// The checksum, in hexadecimal.
     pub sha256: String,
+}
+
+impl ObjectRef {
+    /// Returns the time since the start of the backup that has written this chunk or manifest.
+    pub(crate) fn age(&self) -> Option<Duration> {
+        let (id, _) = split_data_name(&self.name)?;
+        let micros = u64::try_from(time_of_id(id)?.and_utc().timestamp_micros()).ok()?;
+        Some(clock::since_epoch().saturating_sub(Duration::from_micros(micros)))
+    }
 }
 
 /// The short description of a complete backup.

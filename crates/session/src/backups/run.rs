@@ -49,7 +49,8 @@ pub(crate) async fn back_up(
         engine.check_repository(repository).await?;
         let store = open_for_backup(engine, repository, take_over).await?;
         opened = Some(store.clone());
-        let run = BackupRun { engine, source, records: &*records, store: &store, is_established, full, progress };
+        let keep = repository.keep();
+        let run = BackupRun { engine, source, records: &*records, store: &store, is_established, full, keep, progress };
         with_retries(|| run.attempt()).await
     };
     let result: Result<BackupSummary> = progress.unless_cancelled(Box::pin(write)).await;
@@ -116,14 +117,19 @@ struct BackupRun<'a> {
     /// True if a backup has succeeded since CREATE REPOSITORY.
     is_established: bool,
     full: bool,
+    keep: Option<Duration>,
     progress: &'a Progress,
 }
 
 impl BackupRun<'_> {
     async fn attempt(&self) -> Result<BackupSummary> {
-        let allows_deltas = self.engine.cluster.maintenance().all_nodes_run(Release::V0_6);
-        let options =
-            BackupOptions { id: Some(self.reserve_id().await?), full: self.full, allows_deltas, salvage: None };
+        let options = BackupOptions {
+            id: Some(self.reserve_id().await?),
+            full: self.full,
+            allows_deltas: self.engine.cluster.maintenance().all_nodes_run(Release::V0_6),
+            max_base_age: self.keep,
+            salvage: None,
+        };
         self.progress.set_phase("waiting for transactions that change definitions");
         let snapshot = self.source.snapshot().await?;
         let blobs = self.engine.blob_stores();

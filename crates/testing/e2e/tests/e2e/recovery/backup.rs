@@ -200,7 +200,7 @@ fn backup_skips_exactly_the_fragments_that_have_not_changed() -> TestResult {
 }
 
 #[test]
-fn scattered_updates_are_stored_as_deltas_that_outlast_their_first_backup() -> TestResult {
+fn scattered_updates_are_stored_as_deltas() -> TestResult {
     let directory = tempfile::tempdir()?;
     let cluster = Cluster::start(3);
     let client = &mut connect(cluster.node(2));
@@ -223,11 +223,8 @@ fn scattered_updates_are_stored_as_deltas_that_outlast_their_first_backup() -> T
 
     run(client, "UPDATE t SET n = 1000 WHERE id % 400 = 0; DELETE FROM t WHERE id = 2222");
     assert!(back_up(client)? < 10);
-    run(client, "ALTER REPOSITORY r OPTIONS (keep '1 second')");
-    run(client, "UPDATE t SET v = 'new' WHERE id % 700 = 0; SELECT pg_sleep(1.1)");
+    run(client, "UPDATE t SET v = 'new' WHERE id % 700 = 0");
     assert!(back_up(client)? < 10);
-    run(client, "ALTER REPOSITORY r OPTIONS (DROP keep)");
-    assert_eq!(rows(client, "SELECT count(*) FROM atoll.backups WHERE written_bytes = bytes"), ["0"]);
     run(client, "VERIFY BACKUP ALL IN r");
 
     // The fragment has not changed, but the next backup must not rely on the damaged base.
@@ -239,6 +236,36 @@ fn scattered_updates_are_stored_as_deltas_that_outlast_their_first_backup() -> T
 
     run(client, "UPDATE t SET v = md5(v) || md5(v || 'x')");
     assert_eq!(back_up(client)?, 100, "a large change should need no base");
+    Ok(())
+}
+
+#[test]
+fn base_with_a_deleted_row_expires_after_its_deltas() -> TestResult {
+    let directory = tempfile::tempdir()?;
+    let atoll = Atoll::start();
+    let client = &mut connect(&atoll);
+    create_repository(client, directory.path(), "");
+    run(client, "CREATE TABLE t (id int PRIMARY KEY, v text)");
+    run(client, "INSERT INTO t SELECT g, md5(g::text) || md5((-g)::text) FROM generate_series(1, 4000) g");
+    run(client, "BACKUP TO r");
+    let objects = files(&directory.path().join("data"))?;
+    let base = objects.iter().max_by_key(|file| fs::metadata(file).map_or(0, |own| own.len()));
+    let base = base.ok_or("the backup should have objects")?;
+    run(client, "DELETE FROM t WHERE id = 2222");
+    run(client, "BACKUP TO r");
+    run(client, "ALTER REPOSITORY r OPTIONS (keep '1 second')");
+
+    // The first backup expires, but the second one still needs its chunk.
+    run(client, "SELECT pg_sleep(1.1)");
+    run(client, "BACKUP TO r");
+    assert_eq!(rows(client, "SELECT count(*) FROM atoll.backups"), ["2"]);
+    assert!(base.exists());
+    run(client, "VERIFY BACKUP ALL IN r");
+
+    run(client, "SELECT pg_sleep(1.1)");
+    run(client, "BACKUP TO r");
+    assert!(!base.exists());
+    run(client, "VERIFY BACKUP ALL IN r");
     Ok(())
 }
 
