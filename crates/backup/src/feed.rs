@@ -226,6 +226,7 @@ impl FeedReader {
         if self.log.is_none() && end <= after {
             if let Some((id, stamp)) = backup.filter(|(_, stamp)| *stamp <= after) {
                 costly_invariant!(*stamp == after, "a changefeed publishes no change before the rows that precede it");
+                probes::rare("changefeed: the rows of a filled table are published again");
                 self.position.phase = FeedPhase::Snapshot { backup: Some(id.clone()), truncates: true };
             }
             return Ok(Step::End);

@@ -7,16 +7,25 @@
 //! - Under every type, each key finds its one row, and `v` equals `w`, in the rows and in the indexes.
 //! - A new column has its value in every row, also in those that were written while it was filled.
 //! - No shadow column remains once the faults have ended.
+//! - The events of a changefeed rebuild the final rows, with the values of the columns that were filled or converted.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, probes};
 use atoll_sim::Rng;
 
+use super::capture::repository::{self, EndOfHistory};
+use super::capture::tables::parse_json;
+use crate::cluster::simulation::client::Client;
 use crate::cluster::simulation::search::draw::one_of;
 use crate::cluster::simulation::search::placement::{self, Placement};
 use crate::cluster::simulation::search::workload::{Context, Failure, Shape, SharedTable, Verdict, Workload, ensure};
 
 const TABLE: &str = "changing_columns";
+const FEED: &str = "changing_columns_feed";
+const TOPIC: &str = "changing_columns_events";
 
 /// The keys, which are also the values.
 const NUMBERS: [i16; 12] = [i16::MIN, i16::MIN + 1, -300, -2, -1, 0, 1, 2, 3, 300, i16::MAX - 1, i16::MAX];
@@ -49,11 +58,20 @@ struct ColumnChanges {
     placement: Placement,
     /// True if the rows may be copied under another key.
     converts_key: bool,
+    has_feed: bool,
+    end: EndOfHistory,
+    is_feed_checked: AtomicBool,
 }
 
 pub fn draw(shape: Shape, rng: &mut Rng) -> Option<Box<dyn Workload>> {
     let placement = Placement::draw(shape, rng);
-    Some(Box::new(ColumnChanges { placement, converts_key: rng.chance(600) }))
+    Some(Box::new(ColumnChanges {
+        placement,
+        converts_key: rng.chance(600),
+        has_feed: rng.chance(400),
+        end: EndOfHistory::default(),
+        is_feed_checked: AtomicBool::new(false),
+    }))
 }
 
 #[dyn_async]
@@ -74,6 +92,12 @@ impl Workload for ColumnChanges {
             format!("INSERT INTO {TABLE} SELECT n, n, n, n FROM unnest(ARRAY{NUMBERS:?}) n"),
         ];
         cx.client.query(&statements.join("; ")).await?;
+        if self.has_feed {
+            repository::create(&mut cx.client, repository::NAME).await?;
+            cx.client
+                .query(&format!("CREATE CHANGEFEED {FEED} FOR {TABLE} INTO {TOPIC} WITH (initial = true)"))
+                .await?;
+        }
         Ok(())
     }
 
@@ -100,7 +124,15 @@ impl Workload for ColumnChanges {
             || table.rekey().is_some()
             || table.indexes.iter().any(|index| index.invalid)
             || table.columns.iter().any(|column| column.hidden && !table.key.contains(&column.id));
-        ensure(!has_debris, || format!("a change of columns has left debris in {table:?}"))
+        ensure(!has_debris, || format!("a change of columns has left debris in {table:?}"))?;
+        if self.has_feed && !self.is_feed_checked.load(Ordering::Relaxed) {
+            // The position is NULL until the rows have been published again.
+            let progress = format!("SELECT published_until, last_error FROM atoll.changefeeds WHERE name = '{FEED}'");
+            self.end.require_passed(&mut cx.client, &progress).await?;
+            check_events(&mut cx.client).await?;
+            self.is_feed_checked.store(true, Ordering::Relaxed);
+        }
+        Ok(())
     }
 }
 
@@ -159,6 +191,45 @@ async fn inspect(cx: &mut Context) -> Verdict {
         let found = cx.client.number(&format!("SELECT {difference}")).await?;
         ensure(found == 0, || format!("{difference} is {found}"))?;
     }
+    Ok(())
+}
+
+/// Applies the events as a consumer would, and returns its rows by their keys. An old row is matched only by its key,
+/// because the changes between a fill and the next truncation already have the new columns.
+async fn apply_events(client: &mut Client) -> Verdict<BTreeMap<String, serde_json::Value>> {
+    let mut copy = BTreeMap::new();
+    for event in client.query(&format!("SELECT before::text, after::text FROM {TOPIC} ORDER BY event_id")).await? {
+        let before = parse_json(&event[0])?;
+        let after = parse_json(&event[1])?;
+        if before.is_null() && after.is_null() {
+            copy.clear();
+        }
+        if !before.is_null() {
+            let removed = copy.remove(&before["id"].to_string());
+            ensure(removed.is_some(), || format!("the event {event:?} changes a missing row"))?;
+        }
+        if !after.is_null() {
+            let replaced = copy.insert(after["id"].to_string(), after);
+            ensure(replaced.is_none(), || format!("the event {event:?} repeats the row {replaced:?}"))?;
+        }
+    }
+    Ok(copy)
+}
+
+/// Compares a consumer's rows with the table. Adding a constant column and dropping a column give no events, so the
+/// consumer may lack `fixed`, and may have further columns.
+async fn check_events(client: &mut Client) -> Verdict {
+    let copy = apply_events(client).await?;
+    let rows = client.query(&format!("SELECT (to_jsonb(t) - 'fixed'::text)::text FROM {TABLE} t")).await?;
+    ensure(copy.len() == rows.len(), || format!("the events give {copy:?} instead of {rows:?}"))?;
+    for row in &rows {
+        let row = parse_json(&row[0])?;
+        let found = copy.get(&row["id"].to_string());
+        let columns = row.as_object().expect("a row is encoded as an object");
+        let has_values = found.is_some_and(|own| columns.iter().all(|(column, value)| own.get(column) == Some(value)));
+        ensure(has_values, || format!("the events give {found:?} instead of {row}"))?;
+    }
+    probes::rare("workload column changes: the events have rebuilt the table");
     Ok(())
 }
 
