@@ -2,7 +2,7 @@
 //!
 //! Invariant: a block has only as many values as the statement has reserved, or one if it has reserved none.
 
-use atoll_model::{Catalog, RelationId, Result};
+use atoll_model::{Catalog, RelationId, Result, probes};
 use atoll_sql::types::Datum;
 use std::collections::BTreeMap;
 
@@ -53,6 +53,7 @@ impl NextValues {
     ) -> Result<Option<i64>> {
         let id = RelationId(sequence.get()?);
         if self.sequence == Some(id) {
+            probes::rare("sequence: nextval takes a value from a block");
             return self.block.take(id, catalog, session).await.map(Some);
         }
         self.block.reserved = self.block.reserved.saturating_sub(1);

@@ -1,6 +1,7 @@
 //! Uses what the nodes must agree on apart from rows: sequences, transaction IDs, advisory locks and table locks.
 //!
-//! Each transaction logs a row with new values of two sequences. Invariants under test, also across failovers:
+//! Most transactions log a row with new values of two sequences. The others insert several rows, for which they draw a
+//! block of values. Invariants under test, also across failovers:
 //! - No value of a sequence is returned twice, and those of an uncached one ascend in real time.
 //! - Two transactions that commit have not held conflicting locks at the same instant.
 //! - No transaction ID is assigned twice, and `pg_xact_status` never reports a wrong outcome.
@@ -18,6 +19,10 @@ use crate::cluster::simulation::search::placement::Placement;
 use crate::cluster::simulation::search::workload::{Context, Outcome, Shape, SharedTable, Verdict, Workload};
 
 const TABLE: &str = "coordination_log";
+const BLOCKS: &str = "coordination_blocks";
+
+/// The most rows of an insert into [`BLOCKS`]. It exceeds the cache of a sequence.
+const MAX_BLOCK_ROWS: usize = 8;
 
 /// Lower transaction IDs are not unique, and have no status.
 const FIRST_XID: i64 = 100_000_000;
@@ -47,10 +52,10 @@ impl Lock {
 }
 
 /// The values that a transaction has taken from the sequences.
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 struct Values {
-    ordered: i64,
-    cached: i64,
+    ordered: Vec<i64>,
+    cached: Vec<i64>,
     window: Window,
 }
 
@@ -98,12 +103,19 @@ impl Workload for Coordination {
         let columns = "id int PRIMARY KEY, ordered bigint, cached bigint";
         let statements = [
             format!("CREATE TABLE {TABLE} ({columns}) {}", self.placement.clause("id")),
+            format!("CREATE TABLE {BLOCKS} (id int PRIMARY KEY, drawn bigint) {}", self.placement.clause("id")),
             "CREATE SEQUENCE coordination_ordered; CREATE SEQUENCE coordination_cached CACHE 3".to_owned(),
         ];
         self.application.set_up(cx, &statements).await
     }
 
     async fn step(&self, cx: &mut Context) -> Verdict {
+        if cx.rng.chance(200) {
+            let mut txn = self.application.start(cx, Grants::default()).await?;
+            txn.begin_sometimes().await?;
+            insert_block(&mut txn).await?;
+            return txn.end().await;
+        }
         let mut txn = self.application.start(cx, Grants { is_writer: true, ..Grants::default() }).await?;
         if txn.rng().chance(800) {
             txn.begin().await?;
@@ -185,15 +197,36 @@ async fn insert(txn: &mut Transaction<'_, Grants>) -> Verdict {
     let window = Window { after, before: txn.now() };
     let row = &reply.rows[0];
     txn.change_write(|grants| {
-        grants.values = Some(Values { ordered: integer_at(row, 0), cached: integer_at(row, 1), window });
+        grants.values = Some(Values { ordered: vec![integer_at(row, 0)], cached: vec![integer_at(row, 1)], window });
         grants.locks.push((Lock::SharedTable, window.before));
     });
     Ok(())
 }
 
+/// Inserts several rows with values of one sequence. A statement with a second call of `nextval` would draw no block.
+async fn insert_block(txn: &mut Transaction<'_, Grants>) -> Verdict {
+    let is_cached = txn.rng().chance(400);
+    let sequence = if is_cached { "coordination_cached" } else { "coordination_ordered" };
+    let count = 2 + txn.rng().below(MAX_BLOCK_ROWS - 1);
+    let first = txn.id * MAX_BLOCK_ROWS;
+    let source = format!("SELECT {first} + n, nextval('{sequence}') FROM generate_series(1, {count}) n");
+    let after = txn.now();
+    let mut rows = txn.query(&format!("INSERT INTO {BLOCKS} {source} RETURNING id, drawn")).await?.rows;
+    let window = Window { after, before: txn.now() };
+    rows.sort_by_key(|row| integer_at(row, 0));
+    let drawn: Vec<i64> = rows.iter().map(|row| integer_at(row, 1)).collect();
+    let distinct: BTreeSet<i64> = drawn.iter().copied().collect();
+    let is_correct = distinct.len() == count && (is_cached || drawn.is_sorted());
+    txn.ensure(is_correct, || format!("{count} rows have got the values {drawn:?} of {sequence}"))?;
+    let (ordered, cached) = if is_cached { (vec![], drawn) } else { (drawn, vec![]) };
+    txn.change_write(|grants| grants.values = Some(Values { ordered, cached, window }));
+    Ok(())
+}
+
 /// Returns two transactions that contradict each other, and how they do.
 fn find_clash(records: &[Record<Grants>]) -> Option<(&'static str, [TransactionId; 2])> {
-    let writers: Vec<TransactionId> = (0..records.len()).filter(|id| records[*id].write.is_writer).collect();
+    let has_written = |grants: &Grants| grants.is_writer || grants.values.is_some();
+    let writers: Vec<TransactionId> = (0..records.len()).filter(|id| has_written(&records[*id].write)).collect();
     let mut pairs = writers.iter().flat_map(|first| writers.iter().map(move |second| [*first, *second]));
     pairs.find_map(|[first, second]| {
         let problem = if first == second { None } else { clash(&records[first], &records[second]) };
@@ -202,18 +235,22 @@ fn find_clash(records: &[Record<Grants>]) -> Option<(&'static str, [TransactionI
 }
 
 fn clash(first: &Record<Grants>, second: &Record<Grants>) -> Option<&'static str> {
-    let values = first.write.values.zip(second.write.values);
+    let values = first.write.values.as_ref().zip(second.write.values.as_ref());
     if first.write.xid.is_some() && first.write.xid == second.write.xid {
         return Some("have the same ID");
     }
-    if values.is_some_and(|(own, other)| own.ordered == other.ordered || own.cached == other.cached) {
+    let overlap = |own: &[i64], other: &[i64]| own.iter().any(|value| other.contains(value));
+    if values.is_some_and(|(own, other)| overlap(&own.ordered, &other.ordered) || overlap(&own.cached, &other.cached)) {
         return Some("have the same value of a sequence");
     }
     // A node that has left the cluster may notice that only at the commit.
     if first.outcome != Outcome::Committed || second.outcome != Outcome::Committed {
         return None;
     }
-    if values.is_some_and(|(own, other)| own.window.before < other.window.after && own.ordered > other.ordered) {
+    let descend = |own: &[i64], other: &[i64]| own.last().zip(other.first()).is_some_and(|(last, next)| last > next);
+    if values
+        .is_some_and(|(own, other)| own.window.before < other.window.after && descend(&own.ordered, &other.ordered))
+    {
         return Some("have descending values of a sequence");
     }
     let was_held = |wanted: Lock, instant: usize| {
