@@ -192,7 +192,10 @@ impl Uploader {
         };
         let (object, base) = match (difference, base) {
             (Difference::None, Some(base)) => (base, None),
-            (Difference::Small(delta), base) => (self.upload(move || Ok(delta)).await?, base),
+            (Difference::Small(delta), base) => {
+                probes::rare("backup: a chunk is written as a delta");
+                (self.upload(move || Ok(delta)).await?, base)
+            }
             _ => (self.upload(move || envelope::compress(&payload)).await?, None),
         };
         Ok(Chunk { fragment, rows, object, base, first_key: Some(first_key) })

@@ -8,7 +8,7 @@
 //! - A delta is stored only after it has been decoded again, and has given the original payload.
 
 use crate::envelope::{COMPRESSION_LEVEL, read_payload};
-use atoll_model::{Error, Result};
+use atoll_model::{Error, Result, probes};
 use std::io::{self, Write as _};
 
 /// The oldest catalog format whose readers know deltas. A manifest that lists one has at least this format.
@@ -33,7 +33,8 @@ pub(crate) enum Difference {
 
 /// Returns true if a whole chunk has a suitable size for a base.
 pub(crate) fn can_be_base(stored_bytes: u64) -> bool {
-    (MIN_BASE_BYTES..1 << WINDOW_LOG).contains(&stored_bytes)
+    let min_bytes = probes::threshold("backup: least bytes of a base", 16, MIN_BASE_BYTES);
+    (min_bytes..1 << WINDOW_LOG).contains(&stored_bytes)
 }
 
 /// Compares a payload with that of a base, which takes `stored_bytes` in the repository.
@@ -45,7 +46,8 @@ pub(crate) fn compare(base: &[u8], stored_bytes: u64, payload: &[u8]) -> Result<
         return Ok(Difference::Large);
     }
     let delta = encode(base, payload).map_err(|error| Error::internal(format!("could not compress: {error}")))?;
-    if delta.len() as u64 > stored_bytes / MIN_RATIO {
+    let min_ratio = probes::threshold("backup: least ratio of a base to its delta", 1, MIN_RATIO);
+    if delta.len() as u64 > stored_bytes / min_ratio {
         return Ok(Difference::Large);
     }
     if !apply(base, &delta).is_ok_and(|decoded| decoded == payload) {

@@ -7,7 +7,7 @@ use crate::job::blocking;
 use crate::keys::Key;
 use crate::manifest::{BACKUP_FORMAT, BackupSummary, Chunk, Manifest, ObjectRef, SUMMARIES, sha256, time_of_id};
 use crate::{chunk, delta, envelope};
-use atoll_model::{CATALOG_FORMAT, Error, ErrorKind, Result, Row, Table};
+use atoll_model::{CATALOG_FORMAT, Error, ErrorKind, Result, Row, Table, probes};
 use atoll_ports::join::join_all;
 use atoll_ports::objects::{ObjectEntry, ObjectStore};
 use bytes::Bytes;
@@ -186,7 +186,10 @@ impl RepositoryStore {
     /// Reads the rows of a chunk. `table` is the definition in the manifest's catalog.
     pub async fn rows(&self, table: &Arc<Table>, chunk: &Chunk) -> Result<Vec<Row>> {
         let base = match &chunk.base {
-            Some(base) => Some(self.payload(base).await?),
+            Some(base) => {
+                probes::rare("backup: a chunk is read from a delta");
+                Some(self.payload(base).await?)
+            }
             None => None,
         };
         let object = self.get(&chunk.object).await?;
