@@ -19,7 +19,7 @@ use super::{buffer, remainder, scalar};
 use crate::algebra::{self, Bound, BoundKind, ColumnId, Expr, ExprKind, Join, Relation, Scan};
 use crate::types::Datum;
 use atoll_macros::dyn_async;
-use atoll_model::{ErrorKind, Result};
+use atoll_model::{ErrorKind, Result, probes};
 use std::sync::Arc;
 
 /// The number of combinations of listed values that a scan may search for each row of the batch.
@@ -33,6 +33,10 @@ const MAX_FIRST_ROWS: usize = 16;
 const MAX_FIRST_MATCHES: u64 = 128;
 /// Single lookups are also better if more than one in this many runs needs further rows.
 const RUNS_PER_MISS: usize = 4;
+
+fn max_matches_below_limit() -> u64 {
+    probes::threshold("lookups: matches of a key below a limit", 0, MAX_MATCHES_BELOW_LIMIT)
+}
 
 /// Returns true if lookups by these columns take round trips, or each has to search several fragments.
 pub(super) fn pays_off(m: &Machine<'_>, scan: &Scan, is_searched: impl Fn(usize) -> bool) -> bool {
@@ -217,7 +221,7 @@ pub(super) async fn fetch(m: &mut Machine<'_>, run: &Run<'_, '_>) -> Result<()> 
     let mut attempts: Vec<(&ScanRequest<'_>, u64)> = Vec::new();
     if first_rows.is_none() || !has_many_matches {
         let has_limit = run.request.expected_rows.is_some();
-        attempts.push((&run.request, if has_limit { MAX_MATCHES_BELOW_LIMIT } else { MAX_MATCHES }));
+        attempts.push((&run.request, if has_limit { max_matches_below_limit() } else { MAX_MATCHES }));
     }
     if let Some(request) = &first_rows {
         attempts.push((request, MAX_FIRST_MATCHES));
@@ -226,6 +230,9 @@ pub(super) async fn fetch(m: &mut Machine<'_>, run: &Run<'_, '_>) -> Result<()> 
         let max_rows = rows as u64 * max_matches;
         match TemporaryIndex::build(m, scan, bounds, request, restrictions.clone(), max_rows, MAX_BATCH_BYTES).await {
             Ok(Some(index)) => {
+                if index.has_only_first_rows() {
+                    probes::rare("lookups: only the first rows of each key are fetched");
+                }
                 let spare_misses = rows.div_ceil(RUNS_PER_MISS);
                 let fetched = Prefetch::Fetched { lists, key: run.key, index: Arc::new(index), spare_misses };
                 m.prefetches.insert(address(scan), fetched);
@@ -315,7 +322,7 @@ fn list_values<'a>(m: &mut Machine<'a>, batch: &RowBatch, lookup: &Lookup<'a>) {
         Some(Prefetch::Abandoned) => return,
         Some(Prefetch::Listed { has_many_matches, .. }) => *has_many_matches,
         Some(Prefetch::Fetched { index, .. }) => index.has_only_first_rows(),
-        None => lookup.scan.rows_per_run.is_some_and(|matches| matches > MAX_MATCHES_BELOW_LIMIT),
+        None => lookup.scan.rows_per_run.is_some_and(|matches| matches > max_matches_below_limit()),
     };
     let new_list =
         |(column, _): &(usize, &Expr)| KeyList { column: *column, values: Vec::new(), keys: KeyTable::default() };

@@ -12,7 +12,7 @@ use super::temporary_index::TemporaryIndex;
 use super::{buffer, read_ahead, scan};
 use crate::algebra::{ColumnId, Order, Scan};
 use atoll_macros::dyn_async;
-use atoll_model::Result;
+use atoll_model::{Result, probes};
 use std::sync::Arc;
 
 /// Returns the rows that a batch's index has for a run. If they may not be all, the others follow on demand.
@@ -60,6 +60,7 @@ impl Remainder<'_> {
 impl<'a> Operator<'a> for Remainder<'a> {
     async fn next(&mut self, m: &mut Machine<'a>) -> Result<bool> {
         if let Some(request) = self.request.take() {
+            probes::rare("lookups: a key needs more than its first rows");
             read_ahead::count_miss(m, self.scan);
             let order = request.order[..self.sorted_keys].to_vec();
             let rows = scan::stored(m, self.scan, None, request, |rows| rows)?;

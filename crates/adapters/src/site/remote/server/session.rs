@@ -299,6 +299,7 @@ impl StreamSession {
                 self.scan_ranges(number, replica_ref, *request).await?;
             }
             Command::Request(number, Request::ScanFirstRows(replica_ref, mut request, rows)) => {
+                probes::rare("remote branch: a scan reads the first rows of each range");
                 request.rows_per_range = Some(rows);
                 self.scan_ranges(number, replica_ref, *request).await?;
             }
