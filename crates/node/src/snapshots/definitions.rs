@@ -12,7 +12,9 @@ use crate::concurrency::snapshot_registry::{DefinitionTimes, Snapshot, TablePart
 use crate::metadata::persist;
 use crate::shared::context::NodeContext;
 use crate::shared::home::LazyHomeBranch;
-use atoll_model::{Catalog, CatalogVersion, Column, CommitTime, Error, ErrorKind, Fragment, RelationId, Result, Table};
+use atoll_model::{
+    Catalog, CatalogVersion, Column, CommitTime, Error, ErrorKind, Fragment, RelationId, Result, Table, probes,
+};
 use atoll_ports::site::{Branch, BranchOptions};
 use atoll_ports::task::delay_point;
 use serde::{Deserialize, Serialize};
@@ -152,6 +154,8 @@ pub(crate) async fn record_change(
         && parts.iter().all(|(_, part)| *part == TablePart::Indexes)
         && let Ok(since) = super::now(node).await
     {
+        probes::rare("snapshot: an index needs no provisional time");
+        delay_point("snapshot: between the time of an index and its commit").await;
         for (table, part) in parts {
             Record { table, part, since, is_provisional: false }.write(home)?;
         }

@@ -115,6 +115,7 @@ impl Committer<'_> {
         if is_one_phase {
             // Use a separate task, so that a committed catalog is published even if the caller is cancelled.
             let task = task::spawn_unboxed(async move {
+                delay_point("one-phase commit: before the write of the catalog").await;
                 let is_voter = |branch: &Arc<dyn Branch>| branch.has_locks();
                 let outcome = commit_one_phase(branches, is_voter).await;
                 finalizer.txn.usage().handle_unknown_outcome(&outcome);

@@ -38,6 +38,7 @@ use atoll_ports::site::{
     QueryPushdown, RangeScan, ReadConsistency, Replica, RowChange, RowStream, ScanFilter, ScanRequest, Shipping,
     UpdatePushdown, Voting,
 };
+use atoll_ports::task::delay_point;
 use atoll_protocol::group::throttle::{LARGE_WRITE_BYTES, large_write_delay, writer_delay};
 use futures::FutureExt as _;
 use parking_lot::Mutex;
@@ -228,9 +229,12 @@ impl GroupBranch {
         if !self.leader()?.awaits_first_write(fragment) {
             return self.write(record, call).await;
         }
+        delay_point("groups: before DDL on a fragment that has never had rows").await;
         self.write(|_| (), call).await?;
         if self.branch.has_writes() {
             record(&mut self.record.lock().work);
+        } else {
+            probes::rare("groups: DDL on a fragment without rows is not logged");
         }
         Ok(())
     }
@@ -515,7 +519,9 @@ impl Branch for GroupBranch {
         let member = &self.handle.member;
         let fragment = replica.fragment;
         if self.handle.driver.uses_node_log && before.is_some_and(|before| can_read_rows_of(before, &replica.table)) {
-            return self.wait_for_commits(fragment).await;
+            self.wait_for_commits(fragment).await?;
+            delay_point("groups: after a definition that is not logged").await;
+            return Ok(());
         }
         let table = encode_table(&replica.table)?;
         if before.is_none()

@@ -8,6 +8,7 @@
 //! - A constraint holds for all rows, also for those that were inserted while it was added.
 //! - A rewrite of the table keeps every acknowledged row.
 
+mod empty_table;
 mod inspection;
 mod schema;
 
@@ -78,14 +79,15 @@ impl Workload for Ddl {
             define_version(0),
         ];
         cx.client.query(&statements.join("; ")).await?;
-        Ok(())
+        empty_table::create(cx, &self.placement).await
     }
 
     async fn step(&self, cx: &mut Context) -> Verdict {
-        match cx.rng.below(10) {
+        match cx.rng.below(12) {
             0..3 => self.change(cx).await,
             3..7 => self.insert(cx).await,
             7..9 => self.read_without_lock(cx).await,
+            9..11 => empty_table::change(cx).await,
             _ => self.inspect(cx).await,
         }
     }
@@ -96,6 +98,7 @@ impl Workload for Ddl {
 
     async fn check(&self, cx: &mut Context) -> Verdict {
         self.read_without_lock(cx).await?;
+        empty_table::inspect(cx).await?;
         self.inspect(cx).await
     }
 }
