@@ -30,6 +30,9 @@ pub(crate) trait ActiveTransaction: Send + Sync {
     /// Returns the cluster-wide locks that the transaction holds, and the one that it waits for.
     fn cluster_locks(&self) -> (Vec<term::ClusterLock>, Option<term::ClusterLock>);
 
+    /// Records that another transaction blocks the request for a cluster-wide lock, which then counts as a lock wait.
+    fn record_cluster_lock_conflict(&self);
+
     /// Returns the ID of the table lock or DDL lock that the transaction has used last, or zero.
     fn last_lock(&self) -> RelationId;
 

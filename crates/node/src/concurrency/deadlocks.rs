@@ -207,6 +207,11 @@ impl DeadlockDetector<'_> {
             return graph.is_victim(me);
         }
         self.add_remote_waits(&mut graph, queried.as_ref()).await;
+        if graph.has_cluster_lock_conflict(me)
+            && let Some(waiter) = self.active.get(txn)
+        {
+            waiter.record_cluster_lock_conflict();
+        }
         graph.is_victim(me)
     }
 

@@ -50,6 +50,23 @@ pub(super) struct DdlLockState {
     pub(super) members: Option<Vec<Incarnation>>,
 }
 
+/// A cluster-wide lock that a transaction does not have yet.
+#[derive(Clone, Copy)]
+pub(super) struct AwaitedLock {
+    pub(super) lock: term::ClusterLock,
+    /// False while the transaction may only be waiting for the lock manager's response.
+    pub(super) has_conflict: bool,
+}
+
+/// Clears the awaited lock on drop.
+pub(super) struct AwaitedLockGuard<'a>(&'a LockSet);
+
+impl Drop for AwaitedLockGuard<'_> {
+    fn drop(&mut self) {
+        *self.0.awaited.lock() = None;
+    }
+}
+
 /// The locks that a transaction holds or waits for.
 #[derive(Default)]
 pub(super) struct LockSet {
@@ -75,7 +92,7 @@ pub(super) struct LockSet {
     /// The tables that the transaction has changed before it locked them (`schema/postponed_locks.rs`).
     pub(super) postponed: RareMutex<Vec<RelationId>>,
     /// The cluster-wide lock that the transaction is waiting for.
-    pub(super) awaited: Mutex<Option<term::ClusterLock>>,
+    pub(super) awaited: Mutex<Option<AwaitedLock>>,
     /// For replicas of exclusively locked tables, true if the snapshot has their latest rows.
     pub(super) current_replicas: Mutex<BTreeMap<(SiteId, FragmentId), bool>>,
 }
@@ -115,11 +132,17 @@ impl LockSet {
     /// Returns the cluster-wide table locks that are held, and the lock that is awaited.
     pub(super) fn cluster_locks(&self) -> (Vec<term::ClusterLock>, Option<term::ClusterLock>) {
         let held = self.cluster_locks.lock().iter().map(term::ClusterLockGuard::lock).collect();
-        (held, *self.awaited.lock())
+        (held, self.awaited.lock().map(|awaited| awaited.lock))
     }
 
-    pub(super) fn awaits_cluster_lock(&self) -> bool {
-        self.awaited.lock().is_some()
+    /// Reports a wait for a cluster-wide lock to the deadlock detector, until the guard is dropped.
+    pub(super) fn register_wait(&self, awaited: AwaitedLock) -> AwaitedLockGuard<'_> {
+        *self.awaited.lock() = Some(awaited);
+        AwaitedLockGuard(self)
+    }
+
+    pub(super) fn has_cluster_lock_conflict(&self) -> bool {
+        self.awaited.lock().is_some_and(|awaited| awaited.has_conflict)
     }
 
     pub(super) fn release_accesses(&self) {

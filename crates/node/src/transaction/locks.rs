@@ -5,7 +5,7 @@
 
 use super::branches::Branches;
 use super::catalog::CatalogState;
-use super::lock_set::{self, LockSet};
+use super::lock_set::{self, AwaitedLock, LockSet};
 use crate::cluster::term::Resource;
 use crate::cluster::term::wire::Access;
 use crate::concurrency::table_locks::{TableLockRequest, is_ddl_lock};
@@ -206,8 +206,10 @@ impl Locker<'_> {
             TableLock::Exclusive => Mode::Exclusive,
         };
         let resource = Resource::Table(table);
-        let acquire = term.lock(resource, mode, self.lock_set.timeout.get());
-        let guard = self.wait_registered(resource, mode, acquire).await?;
+        // A node must also request a lock that nobody holds. Only a deadlock check learns whether anybody does.
+        let registered = self.lock_set.register_wait(AwaitedLock { lock: (resource, mode), has_conflict: false });
+        let guard = term.lock(resource, mode, self.lock_set.timeout.get()).await?;
+        drop(registered);
         self.lock_set.cluster_locks.lock().push(guard);
         Ok(())
     }
@@ -220,15 +222,7 @@ impl Locker<'_> {
         mode: Mode,
         acquire: impl Future<Output = T>,
     ) -> T {
-        /// Clears the awaited lock on drop.
-        struct AwaitedLockGuard<'a>(&'a LockSet);
-        impl Drop for AwaitedLockGuard<'_> {
-            fn drop(&mut self) {
-                *self.0.awaited.lock() = None;
-            }
-        }
-        let _guard = AwaitedLockGuard(self.lock_set);
-        *self.lock_set.awaited.lock() = Some((resource, mode));
+        let _registered = self.lock_set.register_wait(AwaitedLock { lock: (resource, mode), has_conflict: true });
         acquire.await
     }
 }

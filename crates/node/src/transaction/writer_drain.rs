@@ -10,6 +10,7 @@
 //! - An attempt that fails stops writers for at most [`MAX_HOLD`] and one round of requests.
 //! - The wait-for graph and `pg_locks` show the transaction as a waiter for the exclusive lock throughout.
 
+use super::lock_set::AwaitedLock;
 use super::locks::{Locker, POLL_INTERVAL};
 use super::read_locks::predecessors;
 use crate::cluster::term::wire::{Access, Gate};
@@ -258,7 +259,8 @@ impl Locker<'_> {
         writers.update(current);
         let table = writers.table_of_oldest().unwrap_or(tables[0]);
         self.node.table_locks.wait_for_holders(self.id, table);
-        *self.lock_set.awaited.lock() = Some((Resource::Table(table), Mode::Exclusive));
+        let lock = (Resource::Table(table), Mode::Exclusive);
+        *self.lock_set.awaited.lock() = Some(AwaitedLock { lock, has_conflict: true });
         Ok(())
     }
 }

@@ -71,6 +71,11 @@ impl WaitForGraph {
             || self.cluster_locks.iter().any(|s| s.txn == id && s.requested.is_some())
     }
 
+    /// Returns true if another transaction blocks this one on a cluster-wide lock.
+    pub(super) fn has_cluster_lock_conflict(&self, id: ClusterTxnId) -> bool {
+        self.blockers_between_nodes(id).next().is_some()
+    }
+
     /// Follows the waits from `start` as far as the graph has them.
     pub(super) fn frontier(&self, start: ClusterTxnId) -> Frontier {
         let blockers = self.blockers();

@@ -27,7 +27,7 @@ impl TransactionActivity for Txn {
 
     fn is_waiting_for_lock(&self) -> bool {
         let is_lock_owner = |owner: &u64| *owner != COMMIT_IN_PROGRESS;
-        self.lock_set.awaits_cluster_lock()
+        self.lock_set.has_cluster_lock_conflict()
             || !self.node.table_locks.blockers(self.id).is_empty()
             || self.branch_set.all().iter().any(|(_, branch)| branch.blocked_by().iter().any(is_lock_owner))
     }

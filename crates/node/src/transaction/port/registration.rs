@@ -39,6 +39,12 @@ impl ActiveTransaction for Txn {
         (held, awaited)
     }
 
+    fn record_cluster_lock_conflict(&self) {
+        if let Some(awaited) = self.lock_set.awaited.lock().as_mut() {
+            awaited.has_conflict = true;
+        }
+    }
+
     fn last_lock(&self) -> RelationId {
         RelationId(self.lock_set.last_used.load(Ordering::Relaxed))
     }

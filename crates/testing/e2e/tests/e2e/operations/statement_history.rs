@@ -73,6 +73,25 @@ fn only_calls_that_wait_have_lock_waits() {
 }
 
 #[test]
+fn request_for_a_cluster_lock_is_a_lock_wait_only_if_it_conflicts() {
+    let cluster = Cluster::start(3);
+    let admin = &mut connect(cluster.node(1));
+    run(admin, "CREATE TABLE t (id int PRIMARY KEY)");
+    for id in 1..=3 {
+        run(&mut connect(cluster.node(id)), &format!("INSERT INTO t VALUES ({id})"));
+    }
+    let inserts = "SELECT sum(calls), sum(lock_waits) FROM atoll.statement_history WHERE query ~ '^INSERT'";
+    await_query_result(admin, inserts, &["3,0"]);
+
+    let holder = &mut connect(cluster.node(1));
+    run(holder, "BEGIN; LOCK TABLE t IN EXCLUSIVE MODE");
+    let waiter = &mut connect(cluster.node(2));
+    run(waiter, "SET lock_timeout = '2s'");
+    assert_eq!(expect_sql_error(waiter, "DELETE FROM t WHERE id = 1").0, "55P03");
+    await_query_result(admin, "SELECT sum(lock_waits) FROM atoll.statement_history WHERE query ~ '^DELETE'", &["1"]);
+}
+
+#[test]
 fn every_node_has_its_calls_or_a_gap() -> io::Result<()> {
     let mut cluster = Cluster::start(3);
     run(&mut connect(cluster.node(1)), TABLE);
