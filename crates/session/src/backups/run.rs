@@ -21,18 +21,19 @@ const LAST_ATTEMPT_KEY: &str = "backup/last_attempt";
 const MAX_ATTEMPTS: u32 = 4;
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 
-/// The options of BACKUP.
+/// The options of a backup.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct BackupFlags {
     pub(crate) full: bool,
     pub(crate) take_over: bool,
+    pub(crate) skips_retention: bool,
 }
 
 /// Takes a backup, after any that is running. A failure of retention only causes a warning.
 pub(crate) async fn back_up(
     engine: &Arc<EngineShared>,
     repository: &Repository,
-    BackupFlags { full, take_over }: BackupFlags,
+    BackupFlags { full, take_over, skips_retention }: BackupFlags,
     progress: &Progress,
     notices: &mut Vec<Notice>,
 ) -> Result<BackupSummary> {
@@ -74,6 +75,7 @@ pub(crate) async fn back_up(
         return result;
     };
     if let (Ok(backup), Some(store), Some(keep)) = (&result, &opened, repository.keep())
+        && !skips_retention
         && engine.clock.now().is_some_and(|now| backup.taken_at < now + MAX_CLOCK_SKEW_MICROS)
     {
         progress.set_phase("removing expired backups");

@@ -97,8 +97,9 @@ impl Worker {
         let repository = engine.cluster.catalog().repositories().logged().cloned().ok_or_else(replaced)?;
         let (position, events) = if old.position.needs_backup() {
             let job = Job::start(&engine.cluster, "backup", &repository.name, None).await;
-            let result =
-                Box::pin(back_up(engine, &repository, BackupFlags::default(), &job.progress, &mut vec![])).await;
+            // After an online rewrite, the changefeed has yet to read the log that precedes this backup.
+            let flags = BackupFlags { skips_retention: true, ..BackupFlags::default() };
+            let result = Box::pin(back_up(engine, &repository, flags, &job.progress, &mut vec![])).await;
             let backup = job.finish(result).await?;
             let moment = backup.log.ok_or_else(replaced)?;
             let mut position = old.position.clone();

@@ -170,6 +170,24 @@ fn rows_are_published_again_after_an_online_rewrite() {
 }
 
 #[test]
+fn backup_after_an_online_rewrite_keeps_the_unread_log() {
+    let atoll = Atoll::start();
+    let (_repository, mut client) = start_log(&atoll);
+    await_query_result(&mut client, "SELECT last_backup_at IS NOT NULL FROM atoll.repositories", &["t"]);
+    // Retention would remove everything before the explicit backup.
+    run_all(
+        &mut client,
+        "CREATE TABLE t (k int PRIMARY KEY, v int); INSERT INTO t VALUES (1, 1);
+         CREATE CHANGEFEED f FOR t INTO changes; ALTER CHANGEFEED f PAUSE;
+         SET atoll.online_ddl_threshold = 0; SET atoll.blocking_ddl = error;
+         ALTER TABLE t ALTER v TYPE text USING 'v' || v; UPDATE t SET v = 'new'; BACKUP TO vault;
+         ALTER REPOSITORY vault OPTIONS (keep '1 second'); SELECT pg_sleep(1.1); ALTER CHANGEFEED f RESUME",
+    );
+    take_events(&mut client, &["u|{k:1}|{k:1,v:v1}|{k:1,v:new}", "t", "r|{k:1}|{k:1,v:new}"]);
+    assert_eq!(rows(&mut client, "SELECT count(*) FROM atoll.backups"), ["3"]);
+}
+
+#[test]
 fn rows_that_the_switch_fills_give_no_updates() {
     let atoll = Atoll::start();
     let (_repository, mut client) = start_log(&atoll);
