@@ -1,6 +1,5 @@
 //! The configuration of the listeners.
 
-use crate::audit::{NoAudit, RequestAudit};
 use crate::origin::CorsOrigin;
 use crate::proxy::AddressRange;
 use atoll_ports::identity::{IdentityProviders, NoProviders};
@@ -33,8 +32,6 @@ pub struct FrontConfig {
     pub unlocks_superusers: bool,
     /// The clients for directories and OpenID providers.
     pub providers: Arc<dyn IdentityProviders>,
-    /// The audit log, for requests that run no SQL.
-    pub audit: Arc<dyn RequestAudit>,
     /// This node's ID, if it is part of a cluster.
     pub node_id: Option<u16>,
     /// The resource limits.
@@ -65,7 +62,6 @@ impl Default for FrontConfig {
             trusted_proxies: vec![],
             unlocks_superusers: false,
             providers: Arc::new(NoProviders),
-            audit: Arc::new(NoAudit),
             node_id: None,
             limits: Limits::default(),
             mock_secret: None,

@@ -7,7 +7,6 @@
 //! a response or an error with a SQLSTATE, never a panic, and uses resources only up to the configured limits.
 
 mod access;
-mod audit;
 mod cells;
 mod client;
 mod config;
@@ -26,7 +25,6 @@ mod statement_metrics;
 mod wire;
 
 pub use access::{Availability, Unavailable, always_available};
-pub use audit::{RequestAudit, RequestedElection};
 pub use config::{FrontConfig, Limits, Tls, TlsError};
 pub use http::{Candidate, CorsOrigin, Election, InvalidOrigin, NodeMetrics, Process, TableMetrics};
 pub use metrics::init_metrics;

@@ -46,3 +46,16 @@ pub struct Login<'a> {
     /// The cause of a failure, which the client is not told.
     pub reason: Option<&'a str>,
 }
+
+/// An HTTP client's request for an election.
+#[derive(Clone, Copy, Debug)]
+pub struct RequestedElection<'a> {
+    /// The role that has logged in.
+    pub user: &'a str,
+    /// The client's address.
+    pub address: SocketAddr,
+    /// The replica group, if the request names one.
+    pub group: Option<&'a str>,
+    /// The election policy, if the request names one.
+    pub policy: Option<&'a str>,
+}

@@ -5,7 +5,7 @@
 //! calls form an implicit transaction, which `sync` commits if none failed and rolls back otherwise. After an error in
 //! an explicit transaction, every statement except ROLLBACK, ROLLBACK TO and COMMIT fails with 25P02.
 
-use crate::audit::Login;
+use crate::audit::{Login, RequestedElection};
 use crate::calls::{CallAnswer, CallStatement, SequenceDraws};
 use crate::cluster::{ReplicaAccess, Transaction};
 pub use crate::codec::{ParameterType, TypeCodec};
@@ -79,6 +79,21 @@ pub trait Database: Send + Sync {
     /// # Errors
     /// `Io` if a successful login cannot be recorded. The listener must then refuse it.
     fn record_login(&self, login: &Login<'_>, error: Option<&Error>) -> Result<()>;
+
+    /// Returns true if a login would be refused now, because its record cannot be written.
+    fn refuses_login(&self, user: &str, database: &str) -> bool;
+
+    /// Counts a login that was admitted without its record.
+    fn count_unrecorded_login(&self);
+
+    /// Checks that an election can be recorded, if it needs a record.
+    ///
+    /// # Errors
+    /// `Io`. The election must then not be held.
+    fn check_election(&self, user: &str) -> Result<()>;
+
+    /// Records an election and its outcome, if the audit settings ask for it.
+    fn record_election(&self, election: RequestedElection<'_>, error: Option<&Error>);
 
     /// Records an HTTP request that is denied before it has a session, if the audit settings ask for it. `request` has
     /// its method and its route.

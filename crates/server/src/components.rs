@@ -144,7 +144,6 @@ pub fn front(config: &ServeConfig) -> Result<FrontConfig, StartError> {
         trusted_proxies: config.trusted_proxies.clone(),
         unlocks_superusers: config.unlock_superusers,
         providers: Arc::new(Providers::new(connection_limit(config))),
-        audit: Arc::new(crate::audit::ListenerLog(crate::audit::log(config))),
         node_id: config.node_id,
         limits: Limits {
             max_connections: connection_limit(config),

@@ -8,7 +8,7 @@ use crate::settings::{AuditClass, AuditLevel, Settings, is_audit_setting};
 use crate::shared::{EngineOptions, EngineShared};
 use atoll_macros::dyn_async;
 use atoll_model::{Catalog, CatalogVersion, DatabaseId, Error, ErrorKind, RelationId, Result, Role, SiteId};
-use atoll_ports::audit::{Login, Protocol};
+use atoll_ports::audit::{Login, Protocol, RequestedElection};
 use atoll_ports::calls::{CallAnswer, CallStatement, SequenceDraws};
 use atoll_ports::cluster::{Cluster, Transaction};
 use atoll_ports::objects::ObjectStore;
@@ -196,6 +196,22 @@ impl Database for SqlEngine {
 
     fn record_login(&self, login: &Login<'_>, error: Option<&Error>) -> Result<()> {
         self.shared.audit().record_login(&self.shared.cluster.catalog(), login, error)
+    }
+
+    fn refuses_login(&self, user: &str, database: &str) -> bool {
+        self.shared.audit().refuses_login(&self.shared.cluster.catalog(), user, database)
+    }
+
+    fn count_unrecorded_login(&self) {
+        self.shared.audit().count_lost_record();
+    }
+
+    fn check_election(&self, user: &str) -> Result<()> {
+        self.shared.audit().check_election(&self.shared.cluster.catalog(), user)
+    }
+
+    fn record_election(&self, election: RequestedElection<'_>, error: Option<&Error>) {
+        self.shared.audit().record_election(&self.shared.cluster.catalog(), election, error);
     }
 
     fn record_denied_request(&self, user: &str, address: SocketAddr, request: &str, error: &Error) {

@@ -8,9 +8,9 @@ use super::error::HttpError;
 use super::groups::{self, LeaderElection, MemberMetrics, Metric};
 use super::process::{Election, NodeMetrics, Process};
 use super::{body, idempotency};
-use crate::audit::{RequestAudit, RequestedElection};
 use crate::client::Client;
 use atoll_model::{Error, ErrorKind, Result};
+use atoll_ports::audit::RequestedElection;
 use atoll_ports::cluster::NodeInfo;
 use atoll_ports::session::{Database, Startup};
 use atoll_ports::task;
@@ -32,7 +32,6 @@ const MAX_EXPORTED_NODES: usize = 1000;
 pub(super) struct ElectionHandlerState {
     pub(super) authenticator: Arc<Authenticator>,
     pub(super) process: Arc<dyn Process>,
-    pub(super) audit: Arc<dyn RequestAudit>,
 }
 
 impl ElectionHandlerState {
@@ -109,14 +108,13 @@ pub(super) async fn elect(
     let user = elections.check_superuser(&*database, &client, request.headers(), request.uri()).await?;
     idempotency::reject(request.headers())?;
     let ElectionRequest { group, policy } = body::optional(request).await?;
-    let catalog = database.catalog();
-    elections.audit.check_election(&catalog, &user)?;
+    database.check_election(&user)?;
     let address = client.address;
     // In a task of its own, the election gets its record even if the client hangs up.
     let recorded = task::spawn(async move {
         let election = RequestedElection { user: &user, address, group: group.as_deref(), policy: policy.as_deref() };
         let result = hold_election(&*elections.process, election.group, election.policy).await;
-        elections.audit.record_election(&catalog, election, result.as_ref().err().map(|failure| &failure.error));
+        database.record_election(election, result.as_ref().err().map(|failure| &failure.error));
         result
     });
     recorded.await.map_err(task::TaskError::into_error)?.map(Json)

@@ -35,7 +35,6 @@ pub use crate::origin::{CorsOrigin, InvalidOrigin};
 pub use process::{Candidate, Election, NodeMetrics, Process, TableMetrics};
 
 use crate::access::DatabaseAccess;
-use crate::audit::RequestAudit;
 use crate::client::Client;
 use crate::config::{FrontConfig, Tls};
 use crate::listener::ClientListener;
@@ -86,7 +85,6 @@ const MAX_HEADER_BYTES: usize = 32 << 10;
 struct MonitoringState {
     access: DatabaseAccess,
     process: Arc<dyn Process>,
-    audit: Arc<dyn RequestAudit>,
     metrics: Option<PrometheusHandle>,
 }
 
@@ -133,7 +131,7 @@ async fn ready(
     state.access.check()?;
     state.process.check_ready()?;
     // The empty names stand for a role without settings of its own, in the default database.
-    if state.access.current().is_some_and(|database| state.audit.refuses_login(&database.catalog(), "", "")) {
+    if state.access.current().is_some_and(|database| database.refuses_login("", "")) {
         let error =
             Error::new(ErrorKind::CannotConnectNow, "logins are refused because the audit log cannot be written");
         return Err(error.hint("The server's log shows the cause.").into());
@@ -244,17 +242,13 @@ fn router(
         process_ids: ProcessIds::for_http(config.node_id),
         tracer: Tracer::new(process.clone()),
     });
-    let elections = Arc::new(ElectionHandlerState {
-        authenticator: authenticator.clone(),
-        process: process.clone(),
-        audit: config.audit.clone(),
-    });
+    let elections = Arc::new(ElectionHandlerState { authenticator: authenticator.clone(), process: process.clone() });
     let tokens = post(token::issue).with_state(authenticator.clone());
     let monitoring_auth = from_fn_with_state(
         Arc::new(MonitoringAuth { authenticator, access: access.clone() }),
         middleware::authenticate_monitoring,
     );
-    let monitoring = MonitoringState { access: access.clone(), process, audit: config.audit.clone(), metrics };
+    let monitoring = MonitoringState { access: access.clone(), process, metrics };
     let readiness = get(ready).with_state(monitoring.clone());
     let with_database = from_fn_with_state(access.clone(), middleware::with_database);
     let openapi = ApiDoc::openapi();

@@ -6,7 +6,6 @@ use super::refusal::{Cause, Decision, Refusal, invalid_token};
 use super::report;
 use super::screening::Screening;
 use super::throttle::Throttle;
-use crate::audit::RequestAudit;
 use crate::config::FrontConfig;
 use atoll_hba::{Method, Policy, Rule};
 use atoll_model::identity::LdapOptions;
@@ -30,7 +29,6 @@ pub(crate) struct Gate {
     default_user: String,
     unlocks_superusers: bool,
     providers: Arc<dyn IdentityProviders>,
-    audit: Arc<dyn RequestAudit>,
     latest: Mutex<ParsedTexts>,
     passwords: Passwords,
     throttle: Throttle,
@@ -45,7 +43,6 @@ impl Gate {
             default_user: config.default_user.clone(),
             unlocks_superusers: config.unlocks_superusers,
             providers: config.providers.clone(),
-            audit: config.audit.clone(),
             latest: Mutex::new(ParsedTexts { texts: None, policy: Arc::default() }),
             passwords: Passwords::new(secret),
             throttle: Throttle::default(),
@@ -80,7 +77,7 @@ impl Gate {
             Some(login) => Ok(login),
             None => self.decide_in_turn(attempt, answer).await,
         };
-        report::record(attempt, decision, &*self.audit)
+        report::record(attempt, decision)
     }
 
     /// Admits a local superuser whatever the rules say, if the node was started for that.

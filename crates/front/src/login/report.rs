@@ -4,19 +4,15 @@
 
 use super::attempt::{Attempt, Grounds, Login};
 use super::refusal::{Cause, Decision, Refusal};
-use crate::audit::RequestAudit;
 use atoll_hba::RULES_SETTING;
 use atoll_model::{Error, Result};
 use atoll_ports::audit;
 
 /// Records a decision, and returns what the client is told.
-pub(super) fn record(attempt: &Attempt<'_>, decision: Decision<Login>, log: &dyn RequestAudit) -> Result<Login> {
+pub(super) fn record(attempt: &Attempt<'_>, decision: Decision<Login>) -> Result<Login> {
     match decision {
-        Ok(login)
-            if attempt.is_monitoring
-                && log.refuses_login(&attempt.database.catalog(), &login.role, attempt.database_name) =>
-        {
-            log.count_lost_record();
+        Ok(login) if attempt.is_monitoring && attempt.database.refuses_login(&login.role, attempt.database_name) => {
+            attempt.database.count_unrecorded_login();
             Ok(login)
         }
         Ok(login) => {

@@ -10,8 +10,7 @@ mod file;
 mod queue;
 
 use crate::config::{AuditFailure, ServeConfig};
-use atoll_front::{RequestAudit, RequestedElection};
-use atoll_model::{Catalog, Error, ErrorKind, Result};
+use atoll_model::{Error, ErrorKind, Result};
 use atoll_session::{AuditLog, AuditSink};
 use collector::CollectorDestination;
 use file::{FileDestination, StandardError};
@@ -41,29 +40,9 @@ impl AuditSink for Queues {
     fn refuses_work(&self) -> bool {
         self.on_failure == AuditFailure::Refuse && self.queues.iter().any(|queue| queue.is_blocked())
     }
-}
-
-/// The log as the listeners use it.
-pub(crate) struct ListenerLog(pub(crate) AuditLog);
-
-impl RequestAudit for ListenerLog {
-    fn refuses_login(&self, catalog: &Catalog, user: &str, database: &str) -> bool {
-        self.0.refuses_login(catalog, user, database)
-    }
 
     fn count_lost_record(&self) {
-        for queue in QUEUES.get().into_iter().flat_map(|all| &all.queues) {
-            queue.count("lost", 1);
-        }
-    }
-
-    fn check_election(&self, catalog: &Catalog, user: &str) -> Result<()> {
-        self.0.check_election(catalog, user)
-    }
-
-    fn record_election(&self, catalog: &Catalog, election: RequestedElection<'_>, error: Option<&Error>) {
-        let RequestedElection { user, address, group, policy } = election;
-        self.0.record_election(catalog, user, address, group, policy, error);
+        self.queues.iter().for_each(|queue| queue.count("lost", 1));
     }
 }
 

@@ -5,7 +5,7 @@
 use crate::settings::{AuditClass, AuditClasses};
 use atoll_model::text::{self, json};
 use atoll_model::{Catalog, DatabaseId, Error, ErrorKind, Outcome, Result, SqlType, Value, clock};
-use atoll_ports::audit::{Login, Protocol};
+use atoll_ports::audit::{Login, Protocol, RequestedElection};
 use std::fmt::{self, Write as _};
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -25,6 +25,9 @@ pub trait AuditSink: Send + Sync + fmt::Debug {
 
     /// Returns true while records cannot be written, if work that needs one must then be refused.
     fn refuses_work(&self) -> bool;
+
+    /// Counts a record that was left out.
+    fn count_lost_record(&self);
 }
 
 /// A node's audit log.
@@ -139,15 +142,21 @@ impl AuditLog {
     }
 
     /// Returns true if a login would be refused now, because its record cannot be written.
-    pub fn refuses_login(&self, catalog: &Catalog, user: &str, database: &str) -> bool {
+    pub(crate) fn refuses_login(&self, catalog: &Catalog, user: &str, database: &str) -> bool {
         self.refuses_work() && self.classes_for(catalog, user, database).contains(AuditClass::Login)
+    }
+
+    pub(crate) fn count_lost_record(&self) {
+        if let Some(sink) = &self.sink {
+            sink.count_lost_record();
+        }
     }
 
     /// Checks that a user may start an election, as far as its record is concerned.
     ///
     /// # Errors
     /// `Io` if the election needs a record that cannot be written.
-    pub fn check_election(&self, catalog: &Catalog, user: &str) -> Result<()> {
+    pub(crate) fn check_election(&self, catalog: &Catalog, user: &str) -> Result<()> {
         if self.records_elections(catalog, user) { self.check() } else { Ok(()) }
     }
 
@@ -156,15 +165,8 @@ impl AuditLog {
     }
 
     /// Records an election that an HTTP client has started, with the group and the policy of its request.
-    pub fn record_election(
-        &self,
-        catalog: &Catalog,
-        user: &str,
-        address: SocketAddr,
-        group: Option<&str>,
-        policy: Option<&str>,
-        error: Option<&Error>,
-    ) {
+    pub(crate) fn record_election(&self, catalog: &Catalog, election: RequestedElection<'_>, error: Option<&Error>) {
+        let RequestedElection { user, address, group, policy } = election;
         if self.records_elections(catalog, user) {
             let mut line = self.request_line(AuditClass::Ddl, "POST /elect-leader", catalog, user, address);
             line.object("group", group);

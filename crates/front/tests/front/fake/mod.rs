@@ -127,6 +127,18 @@ impl Database for FakeDatabase {
         Ok(())
     }
 
+    fn refuses_login(&self, _: &str, _: &str) -> bool {
+        false
+    }
+
+    fn count_unrecorded_login(&self) {}
+
+    fn check_election(&self, _: &str) -> Result<()> {
+        Ok(())
+    }
+
+    fn record_election(&self, _: atoll_ports::audit::RequestedElection<'_>, _: Option<&Error>) {}
+
     fn record_denied_request(&self, _: &str, _: std::net::SocketAddr, _: &str, _: &Error) {}
 
     fn changefeed_metrics(&self) -> Vec<FeedMetrics> {
