@@ -31,6 +31,8 @@ pub enum Tag {
     DerivedFrom(RelationId),
     /// The table was [numbered like](crate::Table::numbered_like) this table.
     NumberedLike(RelationId),
+    /// The table has a fragmentation key, and the names of its visible columns have this [hash](Tag::columns).
+    Columns(u64),
     /// This sequence generates a column of the table.
     UsesSequence(RelationId),
     /// The table, type or routine is declared with this type or row type.
@@ -86,6 +88,16 @@ impl Tag {
         let mut hasher = DefaultHasher::new();
         hasher.write(name.trim_start_matches('_').as_bytes());
         Tag::Name(hasher.finish())
+    }
+
+    /// Returns the tag of the tables that have a fragmentation key, and exactly these visible columns in any order.
+    pub fn columns<'a>(names: impl Iterator<Item = &'a str>) -> Tag {
+        let hashes = names.map(|name| {
+            let mut hasher = DefaultHasher::new();
+            hasher.write(name.as_bytes());
+            hasher.finish()
+        });
+        Tag::Columns(hashes.fold(0, u64::wrapping_add))
     }
 }
 

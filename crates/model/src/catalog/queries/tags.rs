@@ -114,6 +114,10 @@ fn add_placement(catalog: &Catalog, table: &Table, tags: &mut BTreeSet<Tag>) {
     if table.repartitioning.in_progress.is_some() || table.target_layout().is_some() {
         tags.insert(Tag::Changing);
     }
+    if !table.fragmentation.columns().is_empty() {
+        let visible = table.columns.iter().filter(|column| !column.hidden);
+        tags.insert(Tag::columns(visible.map(|column| column.name.as_str())));
+    }
     tags.extend(table.numbered_like.map(Tag::NumberedLike));
     tags.extend(table.leaderless().map(|_| Tag::Leaderless));
     tags.extend(table.is_global().then_some(Tag::Global));

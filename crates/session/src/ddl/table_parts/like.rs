@@ -7,7 +7,7 @@ use crate::ddl::Binder;
 use crate::ddl::clauses::{generated, types, validation};
 use crate::ddl::names::column_names;
 use atoll_model::{
-    Column, Generated, NewColumn, NewIndex, NewSequence, NewTable, RelationName, Result, Sequence, Table, Zone,
+    Column, Generated, NewColumn, NewIndex, NewSequence, NewTable, RelationName, Result, Sequence, Table, Tag, Zone,
 };
 use atoll_sql::syntax::build;
 use atoll_sql::syntax::tree::LikeOption;
@@ -31,9 +31,8 @@ pub(crate) fn likely_parent(binder: &Binder<'_>, new: &NewTable) -> Option<Relat
         other.name.as_str().bytes().zip(new.name.as_str().bytes()).take_while(|(own, other)| own == other).count()
     };
     let mut best: Option<&Table> = None;
-    for table in catalog.tables().values() {
+    for table in catalog.tags().tables(Tag::columns(new.columns.iter().map(|column| column.name.as_str()))) {
         if table.name.schema() == schema
-            && !table.fragmentation.columns().is_empty()
             && column::visible(table).count() == new.columns.len()
             && column::visible(table).all(is_equal)
             && catalog.placement().has_declared_fragments(table)
