@@ -16,7 +16,7 @@ pub(crate) fn remove_unused_columns(root: &mut Relation) {
     prune(root, &mut used, false);
 }
 
-/// Like [`remove_unused_columns`], for a statement without triggers or routines. A DELETE then reads only the values
+/// Like `remove_unused_columns`, for a statement without triggers or routines. A DELETE then reads only the values
 /// that it returns.
 pub fn remove_unused_deleted_values(root: &mut Relation) {
     let mut used = root.columns().into_iter().collect();
