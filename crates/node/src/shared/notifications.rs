@@ -3,7 +3,7 @@
 //! Invariants:
 //! - A node's notifications arrive everywhere in the order in which its commits started, and before the commit returns.
 //! - A sender omits only the nodes that have told it that they never had a listener. Such a node revokes that at all
-//!   members before its first LISTEN returns.
+//!   members before its first LISTEN commits.
 //! - A node that leaves its term may miss notifications, so it disconnects its listeners.
 
 use crate::cluster::term::{NodeRequest, Term};
@@ -132,6 +132,12 @@ impl NotificationHub {
         commands: Vec<ChannelCommand>,
         cluster: Option<(&Term, Incarnation)>,
     ) -> Result<T> {
+        if let Some((term, me)) = cluster
+            && commands.iter().any(|command| matches!(command, ChannelCommand::Listen(..)))
+        {
+            // Another node may answer this transaction as soon as it sees one of its rows or notifications.
+            self.announce_listener(term, me).await;
+        }
         // The transaction still holds its locks, so one that depends on it comes later in this chain.
         let (delivered, delivery) = oneshot::channel();
         let previous = self.last_delivery.lock().replace(delivery);
@@ -141,7 +147,6 @@ impl NotificationHub {
         }
         let outcome = result?;
         let mut notifications = Vec::new();
-        let mut has_listened = false;
         for command in commands {
             match command {
                 ChannelCommand::Notify(notification) => notifications.push(notification),
@@ -149,7 +154,6 @@ impl NotificationHub {
                 ChannelCommand::Listen(mailbox, channel) => {
                     mailbox.listen(channel);
                     self.register(&mailbox);
-                    has_listened = true;
                 }
             }
         }
@@ -160,12 +164,17 @@ impl NotificationHub {
         if let Some(position) = position {
             self.send_through(position, term, me).await;
         }
+        Ok(outcome)
+    }
+
+    /// Returns when no member omits this node any more.
+    async fn announce_listener(&self, term: &Term, me: Incarnation) {
+        self.listeners.lock().has_had_any = true;
         // Until all nodes are upgraded, this node tells none that it lacks listeners.
-        if has_listened && term.all_nodes_run(Release::V0_6) {
+        if term.all_nodes_run(Release::V0_6) {
             let request = NodeRequest::Listening(me);
             self.announcement.get_or_init(|| term.broadcast(&request)).await;
         }
-        Ok(outcome)
     }
 
     /// Adds the notifications of a commit to the outbox, and returns the position of that commit.
@@ -251,7 +260,6 @@ impl NotificationHub {
         let new = Arc::downgrade(mailbox);
         listeners.mailboxes.retain(|other| other.strong_count() > 0 && !other.ptr_eq(&new));
         listeners.mailboxes.push(new);
-        listeners.has_had_any = true;
         if listeners.is_closed {
             mailbox.close(missed_notifications());
         }

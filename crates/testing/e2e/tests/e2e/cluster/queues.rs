@@ -7,6 +7,7 @@ use atoll_e2e::cluster::{Cluster, Node};
 use atoll_e2e::sql_helpers::{connect, expect_sql_error, rows, run};
 use atoll_e2e::wire::Client;
 use std::io;
+use std::time::Duration;
 
 const SCHEMA: &str = "
     CREATE TABLE jobs (body text PRIMARY KEY);
@@ -114,6 +115,36 @@ fn nodes_get_notifications_from_their_first_listener_on() -> TestResult {
     run(sender, "NOTIFY jobs, 'a'");
     run(sender, "NOTIFY jobs, 'b'; NOTIFY jobs");
     assert_eq!(received(listener), ["a", "b"]);
+    Ok(())
+}
+
+#[test]
+fn first_listener_of_a_node_gets_the_answer_to_its_own_notification() -> TestResult {
+    let cluster = Cluster::start(3);
+    let coordinator = cluster.coordinator()?;
+    let asking = coordinator % 3 + 1;
+    let slow = asking % 3 + 1;
+    let node = cluster.node(coordinator);
+    let worker = &mut connect(node);
+    run(worker, "LISTEN requests");
+    cluster.eventually("nodes without listeners are omitted", |_| {
+        let requests = requests_during(node, || (0..100).for_each(|_| run(worker, "NOTIFY jobs, 'unheard'")))?;
+        Ok(requests < 50)
+    })?;
+
+    let client = &mut connect(cluster.node(asking));
+    cluster.signal(slow, "-STOP")?;
+    std::thread::scope(|scope| {
+        scope.spawn(|| run(client, "LISTEN jobs; NOTIFY requests"));
+        scope.spawn(|| {
+            worker.await_notification().expect("the worker should stay connected");
+            run(worker, "NOTIFY jobs, 'answer'");
+        });
+        std::thread::sleep(Duration::from_millis(300));
+        cluster.signal(slow, "-CONT")
+    })?;
+    run(worker, "NOTIFY jobs");
+    assert_eq!(received(client), ["answer"]);
     Ok(())
 }
 
