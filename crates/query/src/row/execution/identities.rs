@@ -2,7 +2,7 @@
 //!
 //! Invariant: a block has only as many values as the statement has reserved, or one if it has reserved none.
 
-use atoll_model::{Catalog, RelationId, Result, probes};
+use atoll_model::{Catalog, RelationId, Result, Sequence, probes};
 use atoll_sql::types::Datum;
 use std::collections::BTreeMap;
 
@@ -57,12 +57,18 @@ impl NextValues {
             return self.block.take(id, catalog, session).await.map(Some);
         }
         self.block.reserved = self.block.reserved.saturating_sub(1);
-        // The statement fails if the call does. A block of values cannot wrap around.
-        if self.sequence.is_none() && catalog.sequences().get(&id).is_some_and(|own| !own.cycle) {
+        // The statement fails if the call does.
+        if self.sequence.is_none() && catalog.sequences().get(&id).is_some_and(|own| allows_blocks(catalog, own)) {
             self.sequence = Some(id);
         }
         Ok(None)
     }
+}
+
+/// A block cannot wrap around, and would discard the rest of a range that the node has cached.
+fn allows_blocks(catalog: &Catalog, sequence: &Sequence) -> bool {
+    let is_cached = sequence.traits.cache.is_some_and(|cache| cache > 1);
+    !sequence.cycle && !is_cached && !catalog.placement().is_regional_sequence(sequence)
 }
 
 impl Block {

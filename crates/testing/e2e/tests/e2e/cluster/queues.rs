@@ -212,5 +212,9 @@ fn inserts_draw_the_values_of_nextval_together() -> TestResult {
         let summary = "SELECT count(*), max(id), currval('ids') FROM jobs WHERE (id - n) % 300 = 0";
         assert_eq!(rows(client, summary), [format!("{count},{count},{count}")], "{insert}");
     }
+
+    run(client, "CREATE SEQUENCE cached MAXVALUE 200 CACHE 100; TRUNCATE jobs");
+    run(client, "INSERT INTO jobs SELECT nextval('cached') FROM generate_series(1, 200)");
+    assert_eq!(rows(client, "SELECT count(*), max(id) FROM jobs"), ["200,200"]);
     Ok(())
 }
