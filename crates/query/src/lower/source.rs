@@ -14,6 +14,7 @@ use crate::schema::Source;
 use arrow::array::{RecordBatch, RecordBatchOptions};
 use arrow::datatypes::{Field, Schema, SchemaRef};
 use atoll_model::{Domain, IndexId, Result, SqlType, Table};
+use atoll_ports::scheduler;
 use atoll_sql::algebra::{self, ColumnId, ExprKind, Relation};
 use atoll_sql::catalog::TypeId;
 use atoll_sql::eval::{Detached, Execution};
@@ -271,6 +272,7 @@ impl PartitionStream for EvaluatedRows {
                 if sender.send(Ok(batch)).await.is_err() || is_last {
                     return Ok(());
                 }
+                scheduler::admitted().await;
             }
         });
         stream.build()

@@ -51,9 +51,11 @@ impl PhysicalPlan {
         self.localized.reductions.iter().map(|reduction| reduction.kept.len()).sum()
     }
 
-    /// Returns true if the plan is distributed, or is expected to read many rows.
+    /// Returns true if the plan is distributed, or is expected to read many rows, here or at the sites.
     pub(crate) fn is_large(&self) -> bool {
-        self.execution.is_some() || !reads_few_rows(&self.localized.plan)
+        let LocalizedPlan { plan, fallback, .. } = &*self.localized;
+        // A query that is pushed down counts only with its result, so the plan without pushdown shows its work.
+        self.execution.is_some() || !fallback.iter().chain([plan]).all(reads_few_rows)
     }
 
     /// Assigns the planner's estimates to the operators, for EXPLAIN.

@@ -65,6 +65,25 @@ fn check_bulk_statements(cluster: &Cluster) {
     await_query_result(admin, USAGE, &[]);
 }
 
+/// Two of the nodes push the join down to the leader of the table, which returns a single row.
+fn check_bulk_queries(cluster: &Cluster) {
+    const SLOTS: &str = "SELECT bulk_running FROM atoll.role_usage WHERE user_name = 'analyst' AND bulk_running > 0";
+    let admin = &mut connect(cluster.node(1));
+    run(admin, "CREATE TABLE small AS SELECT generate_series(1, 2000) k; GRANT SELECT ON small TO analyst");
+    let series = "SELECT count(md5(g::text)) FROM generate_series(1, 2000000000) g";
+    let join = "SELECT count(*) FROM small a, small b, small c WHERE a.k + b.k + c.k = 7";
+    for (node, query) in [(1, series), (1, join), (2, join)] {
+        let mut client = connect_analyst(cluster.node(node));
+        run(&mut client, "SET atoll.local_reads = off; SET statement_timeout = '2min'");
+        thread::scope(|scope| {
+            scope.spawn(|| assert_eq!(expect_sql_error(&mut client, query).0, "57014"));
+            await_query_result(admin, SLOTS, &["1"]);
+            run(admin, "SELECT pg_cancel_backend(pid) FROM pg_stat_activity WHERE usename = 'analyst'");
+        });
+        await_query_result(admin, SLOTS, &[]);
+    }
+}
+
 /// Two of the nodes leave the work to the leader of the table.
 fn check_memory_and_spill(cluster: &Cluster) {
     const SORT: &str = "SELECT length(s) FROM t ORDER BY s OFFSET 39999";
@@ -92,6 +111,7 @@ fn limits_of_a_role_hold_on_every_node() {
     run(admin, "CREATE ROLE analyst LOGIN; CREATE TABLE t (id int PRIMARY KEY, s text); GRANT ALL ON t TO analyst");
     run(admin, "INSERT INTO t SELECT g, repeat(md5(g::text), 10) FROM generate_series(1, 40000) g");
     check_bulk_statements(&cluster);
+    check_bulk_queries(&cluster);
     check_memory_and_spill(&cluster);
 }
 
