@@ -67,6 +67,11 @@ impl Locker<'_> {
             }
             self.record_held(acquired);
         }
+        // After the end of the term, locks that are already held protect nothing, and the catalog stops advancing. The
+        // side transactions of an online change meanwhile continue in the next term.
+        if let Some(term) = &self.node.role.term {
+            term.confirm_lease().await?;
+        }
         self.catalog_state.lock().overlay().share_if_needed(footprint);
         Ok(view.definitions().version() != version)
     }
