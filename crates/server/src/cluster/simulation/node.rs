@@ -141,7 +141,7 @@ async fn run(node: u16, options: NodeOptions, stop: Arc<Notify>, clients: Box<dy
         biased;
         () = stop.notified() => None,
         () = server.restart_requested() => None,
-        trouble = operator::wait_for_trouble(node, &server.store) => Some(trouble),
+        trouble = operator::wait_for_trouble(node, &server.store, server.handle(node).process) => Some(trouble),
         () = &mut clients => None,
     };
     tracing::info!(node, ?trouble, "stopping");

@@ -5,6 +5,7 @@
 use std::fs;
 use std::future::pending;
 use std::path::Path;
+use std::sync::Weak;
 use std::time::Duration;
 
 use atoll_model::probes;
@@ -12,6 +13,7 @@ use atoll_storage::Store;
 use tokio::time::{Instant, sleep};
 
 use super::world;
+use crate::cluster::process::ThisNode;
 
 const INSPECTION_INTERVAL: Duration = Duration::from_millis(500);
 /// The time for which a store rejects writes before its node is restarted.
@@ -23,6 +25,8 @@ const REBUILD_TIMEOUT: Duration = Duration::from_secs(15);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Trouble {
     RejectsWrites,
+    /// A failed read has stopped the node's replica of the cluster's state, and the log asks for a restart.
+    ReplicaStopped,
     /// The node cannot rebuild itself, for example because it has the only copy of a table.
     StaysDamaged,
 }
@@ -33,7 +37,7 @@ pub fn report_damage() {
 }
 
 /// Watches a running node until it must be restarted.
-pub async fn wait_for_trouble(node: u16, store: &Store) -> Trouble {
+pub async fn wait_for_trouble(node: u16, store: &Store, process: Weak<ThisNode>) -> Trouble {
     let mut damaged_since = None;
     while store.write_error().is_none() {
         if let Some(damage) = store.damage() {
@@ -43,6 +47,10 @@ pub async fn wait_for_trouble(node: u16, store: &Store) -> Trouble {
                 return Trouble::StaysDamaged;
             }
         }
+        if world::has_failed_reads() && has_stopped_replica(&process) {
+            sleep(RESTART_DELAY).await;
+            return Trouble::ReplicaStopped;
+        }
         sleep(INSPECTION_INTERVAL).await;
     }
     if !world::has_failed_writes(node) {
@@ -50,6 +58,10 @@ pub async fn wait_for_trouble(node: u16, store: &Store) -> Trouble {
     }
     sleep(RESTART_DELAY).await;
     Trouble::RejectsWrites
+}
+
+fn has_stopped_replica(process: &Weak<ThisNode>) -> bool {
+    process.upgrade().is_some_and(|process| process.terms.get().is_some_and(|terms| !terms.consensus.is_running()))
 }
 
 /// Returns if a starting node may be waiting in vain for the permission to rebuild itself.
