@@ -72,6 +72,8 @@ impl Workload for Indexes {
 
     async fn set_up(&self, cx: &mut Context) -> Verdict {
         rows::create_table(cx, &self.placement).await?;
+        // No build of the setup may fail.
+        rows::remove_duplicates(cx).await?;
         for _ in 0..cx.rng.below(3) {
             let index = Index::draw(self.indexes.lock().len(), one_of(&mut cx.rng, &self.kinds), &mut cx.rng);
             self.build(cx, index, &[]).await?;
