@@ -9,7 +9,7 @@
 use super::layers::{Merge, Write};
 use super::locks::{HeldLock, LockMode, LockOwner};
 use super::piece::{Item, PieceWriter};
-use super::site_writes::spill_read_error;
+use super::site_writes::{SiteWriteSet, spill_read_error};
 use super::space::Space;
 use super::stats::Delta;
 use super::view::View;
@@ -18,17 +18,23 @@ use atoll_model::{CommitTime, Result};
 use fjall::Slice;
 use std::iter::{self, Peekable};
 use std::ops::{Bound, Range};
-use std::sync::Arc;
 use std::vec;
 
 type Items = Box<dyn Iterator<Item = Result<Item<Slice>>> + Send>;
 
 /// The remaining writes of a transaction.
 struct Writes {
-    space: Arc<Space>,
-    merge: Merge,
+    part: SiteWriteSet,
+    merge: Option<Merge>,
     /// True if the merge is at a write that has not been exported.
     is_pending: bool,
+}
+
+impl Writes {
+    /// The first call sorts the index entries of a load, so it is left to the thread that splits the first piece.
+    fn merge(&mut self) -> &mut Merge {
+        self.merge.get_or_insert_with(|| self.part.range(Bound::Unbounded, Bound::Unbounded, false))
+    }
 }
 
 /// The remainder of an export, in the order of these fields. Later writes and commits do not change it.
@@ -60,11 +66,7 @@ impl Export {
         let tail: Items = Box::new(locks.map(lock_items).into_iter().flatten());
         Export {
             head: head.into_iter(),
-            writes: part.map(|part| Writes {
-                space: part.space.clone(),
-                merge: part.range(Bound::Unbounded, Bound::Unbounded, false),
-                is_pending: false,
-            }),
+            writes: part.map(|part| Writes { part: part.clone(), merge: None, is_pending: false }),
             tail: tail.peekable(),
             has_load: writes.has_bulk_load() || locks.is_some_and(|locks| locks.spilled() > 0),
         }
@@ -81,7 +83,7 @@ impl Export {
         Export { head: horizons.into_iter(), writes: None, tail: tail.peekable(), has_load: false }
     }
 
-    /// Returns true if [`Export::split_piece`] may have to read spill files, which blocks the thread.
+    /// Returns true if [`Export::split_piece`] may have to sort, or to read spill files, which blocks the thread.
     pub fn has_load(&self) -> bool {
         self.has_load
     }
@@ -105,7 +107,7 @@ impl Export {
             return Ok(true);
         }
         if let Some(writes) = self.pending_writes()? {
-            match writes.merge.write() {
+            match writes.merge().write() {
                 Write { key, payload: Some(payload), is_change: true } => writer.push_change(key, payload),
                 Write { key, payload, .. } => writer.push_new(key, payload),
             }
@@ -121,7 +123,8 @@ impl Export {
     fn pending_writes(&mut self) -> Result<Option<&mut Writes>> {
         let Some(writes) = &mut self.writes else { return Ok(None) };
         if !writes.is_pending {
-            writes.is_pending = writes.merge.advance().map_err(|error| spill_read_error(&writes.space, &error))?;
+            let advanced = writes.merge().advance();
+            writes.is_pending = advanced.map_err(|error| spill_read_error(&writes.part.space, &error))?;
         }
         Ok(writes.is_pending.then_some(writes))
     }
