@@ -7,9 +7,27 @@ use std::sync::Arc;
 /// Returns true if `group` is a default group, and the term has none of the nodes of its members. With fewer losses,
 /// only the group knows whether it has a quorum.
 pub(crate) fn has_lost_all_members(term: Option<&Arc<Term>>, catalog: &Catalog, group: SiteId) -> bool {
-    let Some(term) = term.filter(|_| catalog.sites().is_default_group(group)) else { return false };
-    let present: Vec<NodeId> = term.watch_view().borrow().members.iter().map(|member| member.node).collect();
-    let mut nodes =
-        catalog.sites().storage_sites(group).into_iter().filter_map(|own| catalog.sites().get(&own)?.node());
-    !nodes.any(|node| present.contains(&node))
+    count_members(term, catalog, group).is_some_and(|count| count.present == 0)
+}
+
+/// Returns true if `group` is a default group, and the term has at most half of the nodes of its members. Its leader may
+/// still answer. The result is only a hint, because the group's log can have other members than its definition.
+pub(crate) fn has_lost_majority(term: Option<&Arc<Term>>, catalog: &Catalog, group: SiteId) -> bool {
+    count_members(term, catalog, group).is_some_and(|count| count.present * 2 <= count.all)
+}
+
+struct MemberCount {
+    all: usize,
+    /// The members whose nodes are in the term.
+    present: usize,
+}
+
+/// Returns `None` unless `group` is a default group of a cluster.
+fn count_members(term: Option<&Arc<Term>>, catalog: &Catalog, group: SiteId) -> Option<MemberCount> {
+    let term = term.filter(|_| catalog.sites().is_default_group(group))?;
+    let in_term: Vec<NodeId> = term.watch_view().borrow().members.iter().map(|member| member.node).collect();
+    let members = catalog.sites().storage_sites(group).into_iter();
+    let nodes: Vec<NodeId> = members.filter_map(|own| catalog.sites().get(&own)?.node()).collect();
+    let present = nodes.iter().filter(|node| in_term.contains(node)).count();
+    Some(MemberCount { all: nodes.len(), present })
 }

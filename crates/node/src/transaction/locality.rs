@@ -4,7 +4,7 @@
 //! Invariant: these choices affect only the time. Every serving copy has the same rows, and its writers' locks.
 
 use super::branches::Branches;
-use crate::sites::lost_groups::has_lost_all_members;
+use crate::sites::lost_groups::has_lost_majority;
 use crate::sites::route::{self, missing_fragment_error};
 use atoll_model::{Error, ParticipantId, Result, SiteId, Table};
 use atoll_ports::cluster::SiteInfo as _;
@@ -53,15 +53,14 @@ impl Branches<'_> {
         route::replica(parent, position, copy)
     }
 
-    /// Fails before a writer waits for a copy whose group has lost its members, so that the copy is marked stale at once.
+    /// Fails before a writer waits for a copy whose group has lost its majority, so that the copy is marked stale at once.
     pub(super) fn check_copies_reachable(&self, table: &Table) -> Result<()> {
         let catalog = self.catalog.definitions();
         let mut copies = table.fragments.iter().flat_map(|fragment| fragment.written_replicas());
-        let Some(lost) = copies.find(|group| has_lost_all_members(self.node.role.term.as_ref(), &catalog, *group))
-        else {
+        let Some(lost) = copies.find(|group| has_lost_majority(self.node.role.term.as_ref(), &catalog, *group)) else {
             return Ok(());
         };
-        let error = Error::site_outage(&catalog.sites().name_of(lost), "has lost all its members");
+        let error = Error::site_outage(&catalog.sites().name_of(lost), "has lost the majority of its members");
         self.detect_site_failure(lost, Err(error))
     }
 

@@ -9,7 +9,7 @@
 use crate::shared::context::NodeContext;
 use crate::shared::damaged_sites;
 use crate::shared::serving::maintenance_options;
-use crate::sites::lost_groups::has_lost_all_members;
+use crate::sites::lost_groups::{has_lost_all_members, has_lost_majority};
 use crate::transaction::Txn;
 use atoll_model::{CatalogCommand, Error, ErrorKind, NodeId, Result, SiteId, Tag, probes};
 use atoll_ports::cluster::{CatalogAccess as _, CommitControl as _, NodeInfo, SchemaChanges as _};
@@ -46,7 +46,7 @@ pub(super) async fn check_sites(node: &Arc<NodeContext>, warned: &mut BTreeSet<S
         let Ok(open) = node.sites.get(site) else { continue };
         // Check whether the site responds.
         if damaged_sites::is_damaged(node, &definitions, site)
-            || has_lost_all_members(node.role.term.as_ref(), &definitions, site)
+            || has_lost_majority(node.role.term.as_ref(), &definitions, site)
             || open.site.in_doubt().await.is_err()
         {
             continue;
@@ -75,7 +75,7 @@ async fn mark_stale_if_down(node: &Arc<NodeContext>, site: SiteId) -> Result<()>
     }
     // The outage may already be over.
     let Ok(open) = node.sites.get(site) else { return Ok(()) };
-    if open.site.in_doubt().await.is_ok() {
+    if !has_lost_majority(node.role.term.as_ref(), &definitions, site) && open.site.in_doubt().await.is_ok() {
         return Ok(());
     }
     apply_replica_change(node, CatalogCommand::MarkSiteStale { site: name.clone(), lost: false }).await?;

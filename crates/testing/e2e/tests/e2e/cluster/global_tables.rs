@@ -249,6 +249,23 @@ fn nodes_of_other_regions_continue_when_one_is_cut_off_during_commits() -> TestR
 
 /// A global table gets a copy for each new group, without a statement that could explain a failure.
 #[test]
+fn global_table_stays_writable_while_a_group_has_a_leader_but_no_quorum() -> TestResult {
+    let (mut cluster, _distance) = regions::start(&["america", "america", "europe", "asia"]);
+    await_rows(&cluster, 1, "SELECT count(*) FROM atoll.groups WHERE problem IS NULL", &["8"])?;
+    run(&mut connect(cluster.node(1)), &format!("{PRODUCTS}; {FILL_PRODUCTS}"));
+    await_copies(&cluster, 8)?;
+
+    cluster.kill(2);
+    await_rows(&cluster, 3, "UPDATE products SET price = 11 WHERE id = 1 RETURNING price", &["11"])?;
+    await_rows(&cluster, 1, "SELECT price FROM products WHERE id = 1", &["11"])?;
+
+    cluster.restart(2)?;
+    await_copies(&cluster, 8)?;
+    await_rows(&cluster, 2, "SELECT price FROM products WHERE id = 1", &["11"])?;
+    Ok(())
+}
+
+#[test]
 fn foreign_key_check_continues_while_its_parent_gains_a_replica() {
     let server = Atoll::start();
     let admin = &mut connect(&server);
