@@ -21,6 +21,7 @@ mod large_commits;
 mod late_commits;
 mod late_errors;
 mod late_purges;
+mod late_switches;
 mod lost_calls;
 mod lost_commits;
 mod maintenance;
