@@ -206,7 +206,7 @@ impl Locker<'_> {
             TableLock::Exclusive => Mode::Exclusive,
         };
         let resource = Resource::Table(table);
-        // A node must also request a lock that nobody holds. Only a deadlock check learns whether anybody does.
+        // A node must request even a free lock. Only a deadlock check finds a conflict.
         let registered = self.lock_set.register_wait(AwaitedLock { lock: (resource, mode), has_conflict: false });
         let guard = term.lock(resource, mode, self.lock_set.timeout.get()).await?;
         drop(registered);
