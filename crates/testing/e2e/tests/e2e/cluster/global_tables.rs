@@ -247,7 +247,6 @@ fn nodes_of_other_regions_continue_when_one_is_cut_off_during_commits() -> TestR
     Ok(())
 }
 
-/// A global table gets a copy for each new group, without a statement that could explain a failure.
 #[test]
 fn global_table_stays_writable_while_a_group_has_a_leader_but_no_quorum() -> TestResult {
     let (mut cluster, _distance) = regions::start(&["america", "america", "europe", "asia"]);
@@ -265,6 +264,7 @@ fn global_table_stays_writable_while_a_group_has_a_leader_but_no_quorum() -> Tes
     Ok(())
 }
 
+/// A global table gets a copy for each new group, without a statement that could explain a failure.
 #[test]
 fn foreign_key_check_continues_while_its_parent_gains_a_replica() {
     let server = Atoll::start();
