@@ -81,7 +81,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ),
     ("atoll-client", &["atoll-model"]),
     // The black-box tests can only observe what a user can.
-    ("atoll-e2e", &["atoll-http"]),
+    ("atoll-e2e", &["atoll-cli", "atoll-http"]),
     ("atoll-schedules", &["atoll-e2e"]),
 ];
 
@@ -107,9 +107,21 @@ const CONFINED: &[(&str, &[&str])] = &[
             "atoll-bench",
         ],
     ),
+    // The test crates get rustls and tokio-postgres through `atoll-cli`, which reserves their ports.
     (
         "rustls",
-        &["atoll-adapters", "atoll-front", "atoll-query", "atoll-session", "atoll-tls", "atoll-cli", "atoll-bench"],
+        &[
+            "atoll-adapters",
+            "atoll-front",
+            "atoll-query",
+            "atoll-session",
+            "atoll-tls",
+            "atoll-cli",
+            "atoll-bench",
+            "atoll-e2e",
+            "atoll-schedules",
+            "atoll-sqltest",
+        ],
     ),
     ("reqwest", &["atoll-adapters", "atoll-query", "atoll-session"]),
     ("parquet", &["atoll-front"]),
@@ -120,7 +132,18 @@ const CONFINED: &[(&str, &[&str])] = &[
     ("ldap3", &["atoll-adapters"]),
     ("jsonwebtoken", &["atoll-adapters"]),
     ("mysql_async", &["atoll-adapters"]),
-    ("tokio-postgres", &["atoll-adapters", "atoll-client", "atoll-cli", "atoll-bench"]),
+    (
+        "tokio-postgres",
+        &[
+            "atoll-adapters",
+            "atoll-client",
+            "atoll-cli",
+            "atoll-bench",
+            "atoll-e2e",
+            "atoll-schedules",
+            "atoll-sqltest",
+        ],
+    ),
     // openraft uses clap for its configuration.
     ("clap", &["atoll-peers", "atoll-bench"]),
     ("tpchgen", &["atoll-bench"]),
