@@ -91,7 +91,7 @@ pub async fn check_writable(cx: &mut Context) -> Verdict {
 fn has_met_damage(finding: &Row) -> bool {
     let is_read_error = |value: &Value| matches!(value, Value::Text(text) if text.contains("(os error 5)"));
     // An unreadable segment is discarded like a damaged one, and the finding omits the error.
-    let is_segment = |value: &Value| matches!(value, Value::Text(text) if text == "column segments");
+    let is_segment = |value: &Value| matches!(value, Value::Text(text) if text.contains("column segments"));
     world::has_failed_reads() && finding.iter().any(|value| is_read_error(value) || is_segment(value))
 }
 
