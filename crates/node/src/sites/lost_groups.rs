@@ -3,6 +3,11 @@
 use crate::cluster::term::Term;
 use atoll_model::{Catalog, NodeId, SiteId};
 use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, timeout_at};
+
+/// The time within which the running nodes normally join a new term.
+const JOIN_TIME: Duration = Duration::from_secs(3);
 
 /// Returns true if `group` is a default group, and the term has none of the nodes of its members. With fewer losses,
 /// only the group knows whether it has a quorum.
@@ -14,6 +19,16 @@ pub(crate) fn has_lost_all_members(term: Option<&Arc<Term>>, catalog: &Catalog, 
 /// still answer. The result is only a hint, because the group's log can have other members than its definition.
 pub(crate) fn has_lost_majority(term: Option<&Arc<Term>>, catalog: &Catalog, group: SiteId) -> bool {
     count_members(term, catalog, group).is_some_and(|count| count.present * 2 <= count.all)
+}
+
+/// Waits while `group` may lack a majority only because the term is new. A term begins with its coordinator alone.
+pub(crate) async fn await_joining_members(term: Option<&Arc<Term>>, catalog: &Catalog, group: SiteId) {
+    let Some(term) = term else { return };
+    let deadline = Instant::now() + JOIN_TIME.saturating_sub(term.serving_time());
+    let mut view = term.watch_view();
+    while has_lost_majority(Some(term), catalog, group) {
+        let Ok(Ok(())) = timeout_at(deadline, view.changed()).await else { return };
+    }
 }
 
 struct MemberCount {

@@ -9,7 +9,7 @@
 use crate::shared::context::NodeContext;
 use crate::shared::damaged_sites;
 use crate::shared::serving::maintenance_options;
-use crate::sites::lost_groups::{has_lost_all_members, has_lost_majority};
+use crate::sites::lost_groups::{await_joining_members, has_lost_all_members, has_lost_majority};
 use crate::transaction::Txn;
 use atoll_model::{CatalogCommand, Error, ErrorKind, NodeId, Result, SiteId, Tag, probes};
 use atoll_ports::cluster::{CatalogAccess as _, CommitControl as _, NodeInfo, SchemaChanges as _};
@@ -70,6 +70,7 @@ async fn mark_stale_if_down(node: &Arc<NodeContext>, site: SiteId) -> Result<()>
     if !definitions.placement().can_mark_site_stale(site, false) {
         return Ok(());
     }
+    await_joining_members(node.role.term.as_ref(), &definitions, site).await;
     if has_lost_all_members(node.role.term.as_ref(), &definitions, site) {
         return mark_lost_groups_stale(node).await;
     }

@@ -20,7 +20,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::mpsc::{self, UnboundedReceiver};
 use tokio::sync::oneshot;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 /// Interval between heartbeats, which is a fraction of the silence after which a member is removed.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(150);
@@ -42,6 +42,7 @@ impl TermEntry {
     /// Keeps the membership. `handler` is the node that has opened.
     pub(crate) fn complete(mut self, handler: Weak<dyn RpcHandler>) {
         self.term.local_handler.get_or_init(|| handler);
+        self.term.opened_at.get_or_init(Instant::now);
         self.is_complete = true;
     }
 }

@@ -92,6 +92,8 @@ struct TimestampState {
 pub(crate) struct Term {
     links: Arc<dyn Links>,
     me: Incarnation,
+    /// The time from which this node has served in the term.
+    opened_at: OnceLock<Instant>,
     lease: Lease,
     view: watch::Sender<View>,
     is_leaving: AtomicBool,
@@ -133,6 +135,7 @@ impl Term {
             lease: Lease::new(links.clone()),
             links,
             me,
+            opened_at: OnceLock::new(),
             view: watch::Sender::new(View { members: vec![me], leaving: vec![], last_number: 0 }),
             is_leaving: AtomicBool::new(false),
             role: CoordinatorRole::new(coordinator_epoch),
@@ -148,6 +151,11 @@ impl Term {
     /// Returns this node's current incarnation.
     pub(crate) fn me(&self) -> Incarnation {
         self.me
+    }
+
+    /// Returns the time for which this node has served in the term.
+    pub(crate) fn serving_time(&self) -> Duration {
+        self.opened_at.get().map_or(Duration::ZERO, Instant::elapsed)
     }
 
     /// See [`Links::all_nodes_run`]. The result can become true during the term, and on other nodes first.

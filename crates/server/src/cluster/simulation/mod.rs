@@ -25,6 +25,7 @@ mod late_switches;
 mod lost_calls;
 mod lost_commits;
 mod maintenance;
+mod new_terms;
 mod node;
 mod operator;
 mod partial_commits;
