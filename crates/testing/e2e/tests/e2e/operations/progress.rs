@@ -24,6 +24,103 @@ fn cancel(client: &mut Client, kind: &str) {
     await_query_result(client, &format!("SELECT count(*) {listed}"), &["0"]);
 }
 
+/// A function that never returns if its argument is 7. A sleep or an advisory lock would keep it from being shipped.
+const PAUSE: &str = "CREATE FUNCTION pause(n int) RETURNS int IMMUTABLE LANGUAGE plpgsql \
+    AS 'BEGIN WHILE n = 7 LOOP PERFORM count(*) FROM generate_series(1, 10000); END LOOP; RETURN n; END'";
+
+/// These queries [pause](PAUSE) in the middle of their scan, and after it.
+const ROW_QUERY: &str = "SELECT sum(pause(id - 5000)) FROM \"T t\"";
+const BATCH_QUERY: &str = "SELECT pause(max(length(s)) - 377) FROM \"T t\"";
+
+const HAS_TOTAL: &str = "rows_done BETWEEN 1 AND rows_total AND rows_total BETWEEN 8000 AND 12000";
+
+fn prepare_queries(client: &mut Client) {
+    create_table(client);
+    run(client, PAUSE);
+    run(client, "ANALYZE \"T t\"");
+}
+
+/// Runs a query that [pauses](PAUSE), waits until its counts satisfy a condition, and cancels it.
+fn check_query(admin: &mut Client, mut worker: Client, settings: &str, query: &'static str, condition: &str) {
+    run(&mut worker, settings);
+    let pid = rows(&mut worker, "SELECT pg_backend_pid()").remove(0);
+    let statement = thread::spawn(move || expect_sql_error(&mut worker, query).0);
+    let listed = format!("FROM atoll.progress WHERE pid = {pid}");
+    let shown = format!("SELECT kind, table_name, phase, {condition} {listed} AND rows_per_second > 0");
+    await_query_result(admin, &shown, &["statement,T t,reading rows,t"]);
+    run(admin, &format!("SELECT pg_cancel_backend({pid})"));
+    assert_eq!(statement.join().ok().as_deref(), Some("57014"));
+    await_query_result(admin, &format!("SELECT count(*) {listed}"), &["0"]);
+}
+
+#[test]
+fn queries_count_their_rows_in_a_cluster() {
+    let cluster = Cluster::start(3);
+    let mut admin = connect(cluster.node(3));
+    prepare_queries(&mut admin);
+    // At least one of these nodes reads remotely, or ships its query.
+    for node in [1, 2] {
+        for (settings, query) in [
+            ("SET atoll.disabled_routes = 'batches'", ROW_QUERY),
+            ("SET atoll.disabled_routes = 'batches, call, follower_rows'", ROW_QUERY),
+            ("SET atoll.disabled_routes = 'call, follower_rows'; SET atoll.small_plans = off", BATCH_QUERY),
+        ] {
+            check_query(&mut admin, connect(cluster.node(node)), settings, query, HAS_TOTAL);
+        }
+    }
+}
+
+#[test]
+fn queries_count_their_rows_on_a_standalone_server() {
+    let atoll = Atoll::start();
+    let mut admin = connect(&atoll);
+    prepare_queries(&mut admin);
+    check_query(&mut admin, connect(&atoll), "SET atoll.disabled_routes = 'batches'", ROW_QUERY, HAS_TOTAL);
+    check_query(&mut admin, connect(&atoll), "SET atoll.small_plans = off", BATCH_QUERY, HAS_TOTAL);
+}
+
+#[test]
+fn query_that_reads_a_part_of_its_table_has_no_total() {
+    let atoll = Atoll::start();
+    let mut admin = connect(&atoll);
+    prepare_queries(&mut admin);
+    let has_no_total = "rows_done > 0 AND rows_total IS NULL AND remaining_seconds IS NULL";
+    for query in
+        ["SELECT sum(pause(id - 5000)) FROM \"T t\" WHERE id > 4000", "SELECT pause(id - 500) FROM \"T t\" LIMIT 600"]
+    {
+        check_query(&mut admin, connect(&atoll), "SET atoll.disabled_routes = 'batches'", query, has_no_total);
+    }
+}
+
+#[test]
+fn concurrent_index_build_counts_the_rows_of_each_phase() {
+    let cluster = Cluster::start(3);
+    let mut admin = connect(cluster.node(1));
+    create_table(&mut admin);
+    run(&mut admin, GATE);
+    run(&mut admin, "ANALYZE \"T t\"");
+    // The validation evaluates the predicate again for the rows that have no entry.
+    let predicate = "CREATE FUNCTION is_first(n int) RETURNS bool IMMUTABLE LANGUAGE plpgsql AS $$ BEGIN
+        IF n = 9000 THEN
+            RETURN gate(count(*)::int + 6) = 1 FROM atoll.progress WHERE phase = 'validating index';
+        END IF;
+        RETURN n = 1; END $$";
+    run(&mut admin, predicate);
+    let counted = "SELECT table_name, phase FROM atoll.progress WHERE kind = 'schema change' \
+        AND rows_done BETWEEN 1 AND 9999 AND rows_total > 4000";
+    let node = cluster.node(2);
+    let mut client = connect(node);
+    // A node fetches the sizes of remote fragments in the background.
+    await_query_result(&mut client, "SELECT reltuples > 4000 FROM pg_class WHERE relname = 'T t'", &["t"]);
+    for (index, expected) in
+        [("(gate(id - 5000))", "T t,computing index values"), ("(id) WHERE is_first(id)", "T t,validating index")]
+    {
+        let sql = format!("CREATE INDEX CONCURRENTLY ON \"T t\" {index}");
+        let result = while_paused(node, &mut client, &sql, || await_query_result(&mut admin, counted, &[expected]));
+        assert!(result.is_ok(), "{sql} should succeed");
+    }
+}
+
 #[test]
 fn work_of_other_nodes_is_listed_and_cancelled() -> TestResult {
     let mut cluster = Cluster::start(3);
