@@ -29,6 +29,12 @@ pub(super) fn begin_pass(progress: &Progress, cx: &StatementContext, table: &Tab
     progress.begin_phase("computing index values", estimated_rows(cx, table));
 }
 
+/// Reports the start of a validation that will read about `total_rows`, or an unknown number if that is zero.
+pub(super) fn begin_validation(progress: &Progress, total_rows: u64) {
+    progress.update(|state| state.phase = IndexPhase::Validating);
+    progress.begin_phase("validating index", total_rows);
+}
+
 /// Returns the number of rows in a table, according to its statistics.
 pub(super) fn estimated_rows(cx: &StatementContext, table: &Table) -> u64 {
     let sites = cx.shared.cluster.sites();

@@ -5,6 +5,7 @@
 
 use crate::rows::{Chunks, Describe as _, compare_keys, from_batch};
 use atoll_model::{Error, ErrorKind, Index, Result, Row, SqlType, Table, Value, probes};
+use atoll_ports::progress::Progress;
 use atoll_ports::session::BatchStream;
 use atoll_ports::site::{KeyRange, ScanRequest};
 use futures::{StreamExt as _, TryStreamExt as _};
@@ -29,7 +30,7 @@ pub(in crate::transaction) fn request(table: &Table, index: &Index) -> ScanReque
     }
 }
 
-/// Merges the results of a [`request`] to each fragment.
+/// Merges the results of a [`request`] to each fragment, and counts their rows in [`Progress::current`].
 pub(in crate::transaction) async fn check(table: &Table, index: &Index, scans: Vec<BatchStream>) -> Result<()> {
     let columns = request(table, index).columns;
     let types: Vec<SqlType> = columns.iter().map(|position| table.columns[*position].ty.clone()).collect();
@@ -37,6 +38,8 @@ pub(in crate::transaction) async fn check(table: &Table, index: &Index, scans: V
     let mut heads = BinaryHeap::with_capacity(scans.len());
     for (source, batches) in scans.into_iter().enumerate() {
         let types = types.clone();
+        let progress = Progress::current();
+        let batches = batches.inspect_ok(move |batch| progress.add_rows(batch.num_rows() as u64));
         let chunks = batches.map(move |batch| from_batch(&batch?, &types.iter().collect::<Vec<_>>())).boxed();
         let mut cursor = Cursor { chunks, rows: Vec::new().into_iter() };
         heads.extend(cursor.next_values().await?.map(|values| Head { values, source }));

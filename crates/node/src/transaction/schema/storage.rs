@@ -256,13 +256,27 @@ impl StorageChange<'_> {
         join_all(builds).await.into_iter().collect()
     }
 
+    /// Reports the start of a phase that reads each row of a table once.
+    fn begin_pass(&self, phase: &'static str, table: &Arc<Table>) -> Result<Progress> {
+        let mut total_rows = 0;
+        for position in 0..table.fragments.len() {
+            let replica = route::first_replica(table, position)?;
+            total_rows += self.node.sites.get(replica.site)?.site.statistics(replica.fragment).rows;
+        }
+        let progress = Progress::current();
+        progress.begin_phase(phase, total_rows);
+        Ok(progress)
+    }
+
     /// Writes the entries of all rows to a new entry table, whose key rejects the duplicates of a unique index.
     async fn fill_entry_table(&self, entries: &EntryTable) -> Result<()> {
         let EntryTable { indexed, stored, .. } = entries;
         let located = stored.fragmentation_positions();
+        let progress = self.begin_pass("writing global index entries", indexed)?;
         for position in 0..indexed.fragments.len() {
             let mut chunks = self.stored_columns(indexed, position, None, entries.positions()).await?;
             while let Some(chunk) = chunks.try_next().await? {
+                progress.add_rows(chunk.len() as u64);
                 let mut batches: BTreeMap<usize, Vec<RowChange>> = BTreeMap::new();
                 for entry in chunk {
                     if located.iter().all(|offset| !entry[*offset].is_null())
@@ -300,6 +314,7 @@ impl StorageChange<'_> {
     /// on its own.
     async fn check_unique_over_fragments(&self, catalog: &Catalog, table: &Arc<Table>, index: IndexId) -> Result<()> {
         let Some(definition) = table.index(index) else { return Ok(()) };
+        let progress = self.begin_pass("validating index", table)?;
         if catalog.sites().has_only_embedded_replicas(table) {
             let mut replicas = Vec::with_capacity(table.fragments.len());
             for position in 0..table.fragments.len() {
@@ -319,6 +334,7 @@ impl StorageChange<'_> {
         for fragment_index in 0..table.fragments.len() {
             let mut rows = self.stored_columns(table, fragment_index, None, &positions).await?;
             while let Some(batch) = rows.try_next().await? {
+                progress.add_rows(batch.len() as u64);
                 for values in batch {
                     if values.iter().any(Value::is_null) {
                         continue;

@@ -187,7 +187,7 @@ impl<'a> IndexBuild<'a> {
     ///
     /// # Errors
     /// Those of a scan.
-    pub async fn has_pending_rows(&self) -> Result<bool> {
+    pub async fn has_pending_rows(&self, progress: &Progress) -> Result<bool> {
         let flag = self.index.hidden_column(HiddenValue::Pending).and_then(|id| self.table.position(id));
         let Some(flag) = flag else { return Ok(false) };
         let fragments: Vec<_> = (0..self.table.fragments.len()).map(|position| self.fragment(position)).collect();
@@ -203,6 +203,7 @@ impl<'a> IndexBuild<'a> {
                 if has_flags && !self.outdated(self.rows_of(&batch, &columns)?).await?.is_empty() {
                     return Ok(true);
                 }
+                progress.add_rows(batch.num_rows() as u64);
                 tokio::task::yield_now().await;
             }
         }

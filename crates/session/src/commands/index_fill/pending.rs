@@ -8,7 +8,6 @@ use crate::commands::computed::start_build;
 use crate::commands::{index_progress, phase};
 use crate::statement::StatementContext;
 use atoll_model::{FragmentId, Result, probes};
-use atoll_ports::progress::IndexPhase;
 use atoll_ports::scheduler;
 use atoll_ports::site::LockWait;
 use std::time::Duration;
@@ -23,17 +22,24 @@ const CHUNK_DURATION: Duration = Duration::from_millis(400);
 
 impl Fill<'_> {
     pub(super) async fn clear_pending_rows(self) -> Result<()> {
-        let has_pending_rows = |cx: StatementContext| async move {
-            let (table, index) = self.resolve(&cx.catalog())?;
-            start_build(&cx, &table, &index)?.has_pending_rows().await
-        };
+        let mut is_validation = false;
         // A pass misses a row that moves to a key or a fragment that it has already read.
-        while phase::run(self.cx, has_pending_rows).await? {
+        while self.has_pending_rows(is_validation).await? {
             self.update_rows().await?;
-            self.progress.update(|state| state.phase = IndexPhase::Validating);
-            self.progress.set_phase("validating index");
+            is_validation = true;
         }
         Ok(())
+    }
+
+    async fn has_pending_rows(self, is_validation: bool) -> Result<bool> {
+        let search = |cx: StatementContext| async move {
+            let (table, index) = self.resolve(&cx.catalog())?;
+            if is_validation {
+                index_progress::begin_validation(self.progress, index_progress::estimated_rows(&cx, &table));
+            }
+            start_build(&cx, &table, &index)?.has_pending_rows(self.progress).await
+        };
+        phase::run(self.cx, search).await
     }
 
     /// Makes one pass over the rows. It takes the fragments by their IDs, so it also covers those that splits create.

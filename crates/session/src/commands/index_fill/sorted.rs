@@ -8,7 +8,7 @@
 //! - The sorting transaction keeps its catalog, so its replica is not purged and created anew while it runs.
 
 use super::target::Fill;
-use crate::commands::phase;
+use crate::commands::{index_progress, phase};
 use crate::statement::StatementContext;
 use atoll_model::{Error, ErrorKind, FragmentId, Index, IndexId, Outcome, Result, SiteId, Table, probes};
 use atoll_ports::group::Blob;
@@ -88,9 +88,11 @@ impl Fill<'_> {
             if !index.unique || table.is_fragment_local(&index.columns) {
                 return Ok(());
             }
-            self.progress.update(|state| state.phase = IndexPhase::Validating);
-            self.progress.set_phase("validating index");
-            cx.txn.check_unique_index(&table, index.id).await
+            // The check reads the entries, and their number is unknown for a partial index.
+            let is_partial = index.definition.as_ref().is_some_and(|definition| definition.predicate.is_some());
+            let total_rows = if is_partial { 0 } else { index_progress::estimated_rows(&cx, &table) };
+            index_progress::begin_validation(self.progress, total_rows);
+            self.progress.scope(cx.txn.check_unique_index(&table, index.id)).await
         };
         delay_point("index build: between the last merge and the check of all fragments").await;
         phase::run(self.cx, check).await

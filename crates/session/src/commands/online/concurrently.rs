@@ -63,6 +63,8 @@ async fn create_index(cx: &StatementContext, statement: &Statement, text: &str) 
         }))
     };
     let Some((target, name)) = phase::run(cx, declare).await? else { return Ok(()) };
+    // The declaration has committed. Its report would hide that of the build.
+    cx.view.session.commands.end_statement();
     progress.update(|state| state.phase = IndexPhase::Building);
     let build = async {
         target.fill(cx, progress).await?;
