@@ -6,6 +6,7 @@ mod advice;
 mod advisory;
 mod change_log;
 mod random;
+mod running_query;
 mod settings;
 mod short_addresses;
 mod signals;
@@ -18,6 +19,7 @@ pub(crate) use advisory::toggle_database;
 pub use advisory::{AdvisoryCall, AdvisoryScope};
 pub use change_log::{ChangeLogAccess, History};
 pub use random::RandomGenerator;
+pub use running_query::{LONG_STATEMENT_SECONDS, RunningQuery};
 pub use settings::{SettingDescription, check_reads_setting};
 pub use short_addresses::ShortAddresses;
 pub use signals::send_signal;
@@ -39,7 +41,7 @@ use atoll_sql::algebra::RoutineCall;
 use atoll_sql::types::Datum;
 use futures::future::BoxFuture;
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 /// Computes the result of a function from its arguments, without the cost of a call.
 pub type InlineFunction = Box<dyn Fn(&[Datum]) -> Result<Datum> + Send + Sync>;
@@ -243,6 +245,8 @@ pub trait SessionAccess: Send + Sync + fmt::Debug {
     fn mailbox(&self) -> &Mailbox;
     /// Returns the commands whose progress the session reports.
     fn commands(&self) -> &RunningCommands;
+    /// Reports the progress of a query for as long as it exists.
+    fn register_query(&self, query: Weak<dyn RunningQuery>);
     /// Returns the rows of `atoll.statements`.
     fn statements(&self) -> Vec<StatementTotals>;
     /// Returns the rows of `atoll.history`.

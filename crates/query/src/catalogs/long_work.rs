@@ -7,7 +7,7 @@
 use super::moves::visible_moves;
 use super::sessions::{details, query_text, user};
 use super::table::{Context, Declaration, async_table, optional_float, optional_node, optional_text, t, time};
-use crate::access::RunningBackup;
+use crate::access::{LONG_STATEMENT_SECONDS, RunningBackup};
 use crate::rows::number;
 use atoll_model::{Catalog, NodeId, RelationId, Row, Table, Value, clock};
 use atoll_ports::cluster::MoveInfo;
@@ -20,9 +20,6 @@ use std::collections::HashMap;
 const COLUMNS: &str = "kind:text node:int8 pid:int4 user_name:text database:text table_name:text description:text \
     phase:text rows_done:int8 rows_total:int8 rows_per_second:float8 remaining_seconds:float8 started_at:timestamptz \
     cancel_command:text";
-
-/// The time from which a statement is listed although it reports no progress.
-const MIN_STATEMENT_SECONDS: f64 = 1.0;
 
 /// The states of moves that have ended.
 const FINAL_STATES: [&str; 3] = ["done", "cancelled", "failed"];
@@ -88,10 +85,11 @@ async fn rows(cx: Context<'_>) -> Vec<Row> {
     let mut all = vec![];
     for session in sessions.iter().filter(|session| cx.catalog.databases().contains_key(&session.database)) {
         let senders = senders.get(&session.node).and_then(|report| report.as_ref().ok());
-        let reports = reports.get(&session.node).and_then(|report| report.as_ref().ok());
-        let report = reports.and_then(|work| work.sessions.get(&session.process_id));
+        // The host of a shipped query reports it. Only the process IDs of clients are unique in a cluster.
+        let mut candidates = reports.iter().filter(|(node, _)| **node == session.node || session.process_id > 0);
+        let report = candidates.find_map(|(_, work)| work.as_ref().ok()?.sessions.get(&session.process_id));
         let is_long = session.state == SessionInfo::ACTIVE
-            && session.query_started_at.is_some_and(|start| clock::seconds_since(start) >= MIN_STATEMENT_SECONDS);
+            && session.query_started_at.is_some_and(|start| clock::seconds_since(start) >= LONG_STATEMENT_SECONDS);
         // The stream of a replication slot is a statement that never ends.
         let is_stream = senders.is_some_and(|senders| senders.contains_key(&session.process_id));
         if report.is_some() || (is_long && !is_stream) {

@@ -87,6 +87,7 @@ use bound::history;
 use execution::attempts;
 use execution::batch::Parts;
 use execution::overrun;
+use execution::progress::QueryProgress;
 use execution::query::{Mode, chunks, run_large};
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
@@ -137,6 +138,9 @@ pub fn run_operators(
 async fn follow(plan: &Arc<RowPlan>, route: Operators, cx: RunContext, parameters: Vec<Datum>) -> Result<Execution> {
     let cx = cx.at_system_times(plan, &parameters).await?.unwrap_or(cx);
     if !plan.writes_or_locks() {
+        if let Some(progress) = QueryProgress::start(plan, &route.program, &cx) {
+            return progress.count(run_query(plan, route, cx, parameters).boxed()).await;
+        }
         return run_query(plan, route, cx, parameters).await;
     }
     let (result, steps) = history::measure(pin!(attempts::run(plan, route, &cx, &parameters))).await;
@@ -177,6 +181,9 @@ async fn run_query(plan: &Arc<RowPlan>, route: Operators, cx: RunContext, parame
         crate::metrics::record_small_plan(!is_overrun && route.program.check_estimate(steps));
         if is_overrun {
             let substitute = route.again(plan, &cx, &parameters, RouteSet::of(RouteKind::Rows));
+            if let Some(progress) = QueryProgress::start(plan, &substitute.program, &cx) {
+                return progress.count(run_in_batches(plan, substitute, cx, parameters, is_inline).boxed()).await;
+            }
             return run_in_batches(plan, substitute, cx, parameters, is_inline).await;
         }
     }

@@ -175,6 +175,13 @@ impl Sessions {
         entries.iter().filter_map(|entry| Some((entry.process_id, entry.commands.report_work()?))).collect()
     }
 
+    /// Returns true if a session of this node is idle, or has started another statement after this time.
+    pub(super) fn has_left_statement(&self, process_id: i32, running_at: i64) -> bool {
+        let Some(entry) = self.0.lock().get(&process_id).cloned() else { return false };
+        let activity = entry.activity.lock();
+        activity.state != SessionInfo::ACTIVE || activity.query_started_at.is_some_and(|start| start > running_at)
+    }
+
     /// Returns the waits that the sessions' statements have reported.
     pub(super) fn waits(&self) -> BTreeMap<i32, WaitEvent> {
         self.0.lock().values().filter_map(|entry| Some((entry.process_id, entry.waits.shown()?))).collect()

@@ -12,6 +12,7 @@ mod monitor;
 mod plans;
 mod result_encoding;
 mod results;
+mod running_queries;
 mod steady_clock;
 pub(crate) mod temporary;
 
@@ -88,6 +89,7 @@ pub(crate) struct EngineShared {
     pub(crate) forecasts: forecast::Forecasts,
     pub(crate) result_cache: ResultCache,
     pub(crate) sessions: Sessions,
+    pub(crate) queries: running_queries::RunningQueries,
     pub(crate) blockers: Blockers,
     pub(crate) temporary_schemas: Arc<temporary::TemporarySchemas>,
     pub(crate) statement_stats: Arc<StatementStats>,
@@ -114,6 +116,7 @@ impl EngineShared {
             plans: PlanCache::new(options.plan_cache_size),
             result_cache: ResultCache::new(options.result_cache_bytes),
             sessions: Sessions::default(),
+            queries: running_queries::RunningQueries::default(),
             blockers: Blockers::default(),
             forecasts: forecast::Forecasts::default(),
             temporary_schemas: Arc::default(),

@@ -38,7 +38,14 @@ impl LocalMonitor for EngineShared {
     }
 
     fn work(&self) -> BTreeMap<i32, WorkReport> {
-        self.sessions.work()
+        let mut work = self.sessions.work();
+        for (process_id, query) in self.queries.long_running() {
+            // A suspended portal keeps its query.
+            if !self.sessions.has_left_statement(process_id, query.started_at()) {
+                work.entry(process_id).or_insert_with(|| query.report());
+            }
+        }
+        work
     }
 
     fn waits(&self) -> BTreeMap<i32, WaitEvent> {

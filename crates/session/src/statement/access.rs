@@ -22,8 +22,8 @@ use atoll_ports::progress::RunningCommands;
 use atoll_ports::session::Notice;
 use atoll_ports::site::FragmentStatistics;
 use atoll_query::access::{
-    AdvisoryCall, CursorMark, InlineFunction, OutdatedIndex, RandomGenerator, SessionAccess, SettingDescription,
-    ShortAddresses, SlotAccess, StatementTotals, Totals, TriggerCall,
+    AdvisoryCall, CursorMark, InlineFunction, OutdatedIndex, RandomGenerator, RunningQuery, SessionAccess,
+    SettingDescription, ShortAddresses, SlotAccess, StatementTotals, Totals, TriggerCall,
 };
 use atoll_query::authorization::{self, AuthorizationContext};
 use atoll_query::interrupt::Interrupt;
@@ -36,7 +36,7 @@ use atoll_sql::syntax::quote_identifier;
 use atoll_sql::types::Datum;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 impl SearchObjects for SessionView {
     fn configuration(&self, name: &str) -> Option<Datum> {
@@ -283,6 +283,10 @@ impl SessionAccess for SessionView {
 
     fn commands(&self) -> &RunningCommands {
         &self.session.commands
+    }
+
+    fn register_query(&self, query: Weak<dyn RunningQuery>) {
+        self.shared().queries.register(self.session.process_id, query);
     }
 
     fn statements(&self) -> Vec<StatementTotals> {

@@ -13,6 +13,7 @@ mod lock_filter;
 pub(super) mod locking_cursor;
 pub(super) mod overrun;
 mod prefetched;
+pub(super) mod progress;
 pub(super) mod query;
 mod recheck;
 pub(super) mod recursions;
