@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use atoll_model::{Fragmentation, NodeId, RelationName};
+use atoll_model::{ErrorKind, Fragmentation, NodeId, RelationName};
 use atoll_sim::Rng;
 
 use super::{EXTRA_SITES, catalog, check_settled, draw_global, draw_partitions};
@@ -11,6 +11,7 @@ use crate::cluster::simulation::search::workload::{self, Context, Failure, Shape
 use crate::cluster::simulation::world::region_name;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
+const LAYOUT_ATTEMPTS: usize = 80;
 
 /// Waits until the cluster has all its nodes and default groups, and draws its settings.
 pub async fn set_up_cluster(shape: Shape, cx: &mut Context) -> Verdict {
@@ -47,11 +48,24 @@ pub async fn partition_tables(cx: &mut Context) -> Verdict {
         let has_own_layout = definition.is_some_and(|own| !matches!(own.fragmentation, Fragmentation::Derived { .. }));
         if has_own_layout && cx.rng.chance(120) {
             let partitions = draw_partitions(table, &mut cx.rng);
-            cx.client.query(&format!("ALTER TABLE {} {partitions}", table.name)).await?;
+            change_layout(cx, &format!("ALTER TABLE {} {partitions}", table.name)).await?;
         } else if let Some(statement) = definition.and_then(|own| draw_global(&catalog, own, &mut cx.rng)) {
-            cx.client.query(&statement).await?;
+            change_layout(cx, &statement).await?;
         }
     }
+    Ok(())
+}
+
+/// Repeats a change of layout while an automatic move or split of the table refuses it.
+async fn change_layout(cx: &mut Context, statement: &str) -> Verdict {
+    for _ in 1..LAYOUT_ATTEMPTS {
+        match cx.client.query(statement).await {
+            Ok(_) => return Ok(()),
+            Err(error) if error.kind() == ErrorKind::NotInPrerequisiteState => tokio::time::sleep(POLL_INTERVAL).await,
+            Err(error) => return Err(error.into()),
+        }
+    }
+    cx.client.query(statement).await?;
     Ok(())
 }
 
