@@ -407,6 +407,8 @@ async fn reconnects_after_restart_between_requests() -> TestResult {
         site.in_doubt().await?;
         nodes.restart();
         tokio::time::sleep(Duration::from_millis(50)).await;
+        // A new process causes one probe, which may have run during the next restart.
+        wait_until("the node was not marked as up", || !site.is_down()).await?;
     }
     site.in_doubt().await?;
     Ok(())
