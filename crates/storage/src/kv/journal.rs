@@ -10,6 +10,7 @@
 
 use super::journal_end::{self, BatchRange, JournalEnd};
 use super::journal_file::{LoadMark, SYNC_MARK_KEY};
+use super::memtables::{BATCHES_PER_SEALING, seal_full};
 use atoll_model::Result;
 use fjall::{AbstractTree as _, Database, Keyspace, OwnedWriteBatch, PersistMode, Slice};
 use parking_lot::Mutex;
@@ -25,6 +26,8 @@ const MAX_SMALL_BATCH_ENTRIES: usize = 512;
 pub(super) struct Journal {
     db: Database,
     metadata: Keyspace,
+    /// The size of a site's full memtable.
+    memtable_bytes: u64,
     /// Never locked during I/O.
     state: Mutex<SyncState>,
     end: OnceLock<File>,
@@ -40,11 +43,11 @@ struct SyncState {
 
 impl Journal {
     /// The engine has synced the journal up to `last_batch` when it opened.
-    pub(super) fn new(db: Database, metadata: Keyspace, last_batch: Option<u64>) -> Journal {
+    pub(super) fn new(db: Database, metadata: Keyspace, last_batch: Option<u64>, memtable_bytes: u64) -> Journal {
         let batch = last_batch.map_or(0..0, |last| last..last + 1);
         let synced = JournalEnd { batch, count: 0, counted_from: db.seqno() };
         let state = Mutex::new(SyncState { synced, unsynced: None, written: 0 });
-        Journal { db, metadata, state, end: OnceLock::new() }
+        Journal { db, metadata, memtable_bytes, state, end: OnceLock::new() }
     }
 
     pub(super) fn is_synced(&self) -> bool {
@@ -65,7 +68,11 @@ impl Journal {
         if state.unsynced.is_some() {
             batch.insert(&self.metadata, SYNC_MARK_KEY, Slice::new(&state.synced.batch.start.to_le_bytes()));
         }
+        let is_sealing_due = state.written.is_multiple_of(BATCHES_PER_SEALING);
         drop(state);
+        if is_sealing_due {
+            seal_full(&self.db, self.memtable_bytes)?;
+        }
         let start = self.db.seqno();
         let small_flush_start = (durable && batch.len() <= MAX_SMALL_BATCH_ENTRIES).then(Instant::now);
         batch.commit()?;

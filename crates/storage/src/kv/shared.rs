@@ -87,9 +87,10 @@ impl Shared {
             return Ok(space.clone());
         }
         let options = &self.options;
+        let tree = keyspace_name(name);
         let keyspace = self
             .db
-            .keyspace(&keyspace_name(name), || tree_options::for_new_tree(options.memtable_bytes))
+            .keyspace(&tree, || tree_options::for_new_tree(&tree, options.memtable_bytes))
             .map_err(|e| lsm_error("opening site in", &self.dir, &e))?;
         self.compactions.register(&keyspace);
         let space = Arc::new(Space {

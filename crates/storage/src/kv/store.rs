@@ -109,7 +109,7 @@ impl Store {
             })?;
         let last_batch = survey.journals.last_batch;
         let inventory = InventoryWriter::new(dir.clone(), survey.inventory);
-        let journal = Journal::new(db.clone(), metadata.clone(), last_batch);
+        let journal = Journal::new(db.clone(), metadata.clone(), last_batch, options.memtable_bytes);
         inventory.open(&db, &journal);
         let clock = read_u64(&metadata, CLOCK_KEY, &lsm)?;
         let epoch = read_u64(&metadata, EPOCH_KEY, &lsm)?;
@@ -586,7 +586,7 @@ fn read_u64(metadata: &Keyspace, key: &[u8], lsm: &Path) -> Result<u64> {
 fn open_lsm(lsm: &Path, options: &StoreOptions, compactions: &Arc<Compactions>) -> Result<(Database, [Keyspace; 3])> {
     let open_error = |e| lsm_error("opening", lsm, &e);
     // The store also works with its old options, and the engine reports a damaged file itself.
-    if let Err(error) = tree_options::update_stored(lsm) {
+    if let Err(error) = tree_options::update_stored(lsm, options.memtable_bytes) {
         tracing::warn!(directory = %lsm.display(), %error, "could not update the options of the store");
     }
     let cache_bytes = options.cache_bytes;
@@ -598,11 +598,11 @@ fn open_lsm(lsm: &Path, options: &StoreOptions, compactions: &Arc<Compactions>) 
         .with_compaction_filter_factories(compactions.filters())
         .open()
         .map_err(open_error)?;
-    let metadata = db.keyspace(METADATA_TREE, || tree_options::for_new_tree(1 << 20)).map_err(open_error)?;
-    let records =
-        db.keyspace(RECORDS_TREE, || tree_options::for_new_tree(options.memtable_bytes)).map_err(open_error)?;
-    let undo_options = || tree_options::for_new_undo_tree(options.memtable_bytes / 2);
-    let undo = db.keyspace(UNDO_TREE, undo_options).map_err(open_error)?;
+    let open =
+        |tree| db.keyspace(tree, || tree_options::for_new_tree(tree, options.memtable_bytes)).map_err(open_error);
+    let metadata = open(METADATA_TREE)?;
+    let records = open(RECORDS_TREE)?;
+    let undo = open(UNDO_TREE)?;
     compactions.register(&undo);
     Ok((db, [metadata, records, undo]))
 }

@@ -8,13 +8,17 @@
 //! fjall stores a tree's options at its creation, and has no call to change them. It keeps them in a tree of its own,
 //! which this module updates before fjall opens it. Each file records its own options, so old files stay readable.
 //!
-//! Invariant: compactions write such files, whichever release created the tree.
-//! Test: `existing_trees_get_the_options_of_new_ones`.
+//! Invariants:
+//! - Compactions write such files, whichever release created the tree.
+//!   Test: `existing_trees_get_the_options_of_new_ones`.
+//! - Memtables have the size that the store was opened with. Test: `existing_trees_get_a_new_memtable_size`.
 
+use super::space::{METADATA_TREE, UNDO_TREE};
 use fjall::config::{BloomConstructionPolicy, CompressionPolicy, FilterPolicy, FilterPolicyEntry, PartitioningPolicy};
 use fjall::{CompressionType, KeyspaceCreateOptions};
 use lsm_tree::coding::Encode as _;
 use lsm_tree::{AbstractTree as _, Guard as _, SeqNo, SequenceNumberCounter};
+use std::collections::BTreeMap;
 use std::path::Path;
 
 /// Whether each level has partitioned indexes and filters. The last entry also applies to deeper levels.
@@ -27,25 +31,31 @@ const LEVEL_COMPRESSION: [CompressionType; 2] = [CompressionType::None, Compress
 /// takes twice as long to build.
 pub(super) const FILTER_BITS_PER_KEY: f32 = 10.0;
 
+/// Returns the size above which a tree's memtable is full. `site_bytes` is that of the sites.
+pub(super) fn memtable_bytes(tree: &str, site_bytes: u64) -> u64 {
+    match tree {
+        METADATA_TREE => 1 << 20,
+        UNDO_TREE => site_bytes / 2,
+        _ => site_bytes,
+    }
+}
+
 /// Returns the options of a new tree.
-pub(super) fn for_new_tree(memtable_bytes: u64) -> KeyspaceCreateOptions {
+pub(super) fn for_new_tree(tree: &str, site_bytes: u64) -> KeyspaceCreateOptions {
     let filter = FilterPolicyEntry::Bloom(BloomConstructionPolicy::BitsPerKey(FILTER_BITS_PER_KEY));
+    // The undo log is read only by ranges, which use no Bloom filter.
+    let filters = if tree == UNDO_TREE { FilterPolicy::disabled() } else { FilterPolicy::all(filter) };
     KeyspaceCreateOptions::default()
-        .max_memtable_size(memtable_bytes)
-        .filter_policy(FilterPolicy::all(filter))
+        .max_memtable_size(memtable_bytes(tree, site_bytes))
+        .filter_policy(filters)
         .index_block_partitioning_policy(PartitioningPolicy::new(PARTITIONED_LEVELS))
         .filter_block_partitioning_policy(PartitioningPolicy::new(PARTITIONED_LEVELS))
         .data_block_compression_policy(CompressionPolicy::new(LEVEL_COMPRESSION))
 }
 
-/// Returns the options of a new undo log. It is read only by ranges, which use no Bloom filter.
-pub(super) fn for_new_undo_tree(memtable_bytes: u64) -> KeyspaceCreateOptions {
-    for_new_tree(memtable_bytes).filter_policy(FilterPolicy::disabled())
-}
-
-/// Gives all trees in the engine's directory the partitioning and compression of new ones, in one atomic write. The
-/// engine must be closed, and the caller must hold the lock on the data directory.
-pub(super) fn update_stored(lsm: &Path) -> lsm_tree::Result<()> {
+/// Gives all trees in the engine's directory the partitioning, compression and memtable size of new ones, in one atomic
+/// write. The engine must be closed, and the caller must hold the lock on the data directory.
+pub(super) fn update_stored(lsm: &Path, site_bytes: u64) -> lsm_tree::Result<()> {
     let path = lsm.join("keyspaces/0");
     // Without this file, opening the tree would create an empty one.
     if !path.join("current").try_exists()? {
@@ -58,18 +68,21 @@ pub(super) fn update_stored(lsm: &Path) -> lsm_tree::Result<()> {
     partitioning.extend(PARTITIONED_LEVELS.map(u8::from));
     let mut compression = vec![LEVEL_COMPRESSION.len() as u8];
     compression.extend(LEVEL_COMPRESSION.iter().flat_map(CompressionType::encode_into_vec));
-    let policies = [
-        ("index_block_partitioning_policy", partitioning.as_slice()),
-        ("filter_block_partitioning_policy", partitioning.as_slice()),
-        ("data_block_compression_policy", compression.as_slice()),
-    ];
-    let mut outdated = Vec::new();
-    for entry in options.prefix("c", SeqNo::MAX, None) {
-        let (key, value) = entry.into_inner()?;
-        if let Some((_, policy)) = policies.iter().find(|(name, _)| key.ends_with(name.as_bytes()))
-            && value[..] != **policy
-        {
-            outdated.push((key, *policy));
+    let mut outdated = BTreeMap::new();
+    // The key of a tree's name is `n` and its ID.
+    for entry in options.prefix("n", SeqNo::MAX, None) {
+        let (name_key, name) = entry.into_inner()?;
+        let memtable_bytes = memtable_bytes(&String::from_utf8_lossy(&name), site_bytes).to_le_bytes();
+        for (option, value) in [
+            ("index_block_partitioning_policy", partitioning.as_slice()),
+            ("filter_block_partitioning_policy", partitioning.as_slice()),
+            ("data_block_compression_policy", compression.as_slice()),
+            ("max_memtable_size", memtable_bytes.as_slice()),
+        ] {
+            let key = [b"c", &name_key[1..], option.as_bytes()].concat();
+            if options.get(&key, SeqNo::MAX)?.is_some_and(|stored| stored[..] != *value) {
+                outdated.insert(key, value.to_vec());
+            }
         }
     }
     if outdated.is_empty() {
@@ -77,8 +90,8 @@ pub(super) fn update_stored(lsm: &Path) -> lsm_tree::Result<()> {
     }
     seqno.set(options.get_highest_seqno().map_or(0, |highest| highest + 1));
     let mut ingestion = options.ingestion()?;
-    for (key, policy) in outdated {
-        ingestion.write(key, policy)?;
+    for (key, value) in outdated {
+        ingestion.write(key, value)?;
     }
     ingestion.finish()
 }
@@ -86,8 +99,9 @@ pub(super) fn update_stored(lsm: &Path) -> lsm_tree::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::{LEVEL_COMPRESSION, PARTITIONED_LEVELS};
-    use crate::kv::{Store, StoreOptions};
-    use fjall::{Database, KeyspaceCreateOptions};
+    use crate::kv::{Store, StoreOptions, TxnOptions};
+    use fjall::{AbstractTree as _, Database, KeyspaceCreateOptions};
+    use std::time::{Duration, Instant};
 
     #[test]
     fn existing_trees_get_the_options_of_new_ones() -> Result<(), Box<dyn std::error::Error>> {
@@ -106,6 +120,24 @@ mod tests {
             }
             open(round)?.insert("key", "value")?;
             db.persist(fjall::PersistMode::SyncAll)?;
+        }
+        Ok(())
+    }
+
+    #[tokio::test]
+    async fn existing_trees_get_a_new_memtable_size() -> Result<(), Box<dyn std::error::Error>> {
+        let dir = tempfile::tempdir()?;
+        let options = || StoreOptions { disk_reserve: 0, ..StoreOptions::default() };
+        Store::open(dir.path(), options())?.space("main")?;
+        let store = Store::open(dir.path(), StoreOptions { memtable_bytes: 10_000, ..options() })?;
+        let space = store.space("main")?;
+        let txn = store.begin(TxnOptions::default());
+        txn.put(&space, b"key", &[7; 20_000])?;
+        txn.commit().await?;
+        let deadline = Instant::now() + Duration::from_secs(60);
+        while space.keyspace.tree.active_memtable().size() > 0 {
+            assert!(Instant::now() < deadline, "the full memtable should be sealed");
+            std::thread::sleep(Duration::from_millis(1));
         }
         Ok(())
     }
