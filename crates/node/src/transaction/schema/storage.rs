@@ -19,7 +19,7 @@ use atoll_model::{
     Catalog, CatalogCommand, EntryTable, Error, ErrorKind, Fragment, FragmentBounds, FragmentId, HiddenValue, Index,
     IndexId, Result, RowPlacement, SiteEngine, SiteId, Table, Value, derived_terms,
 };
-use atoll_ports::cluster::Release;
+use atoll_ports::cluster::{Release, SiteInfo as _};
 use atoll_ports::join::join_all;
 use atoll_ports::progress::Progress;
 use atoll_ports::site::{Branch, BranchOptions, IndexStep, LockMode, ParticipantId, Replica, RowChange};
@@ -257,22 +257,18 @@ impl StorageChange<'_> {
     }
 
     /// Reports the start of a phase that reads each row of a table once.
-    fn begin_pass(&self, phase: &'static str, table: &Arc<Table>) -> Result<Progress> {
-        let mut total_rows = 0;
-        for position in 0..table.fragments.len() {
-            let replica = route::first_replica(table, position)?;
-            total_rows += self.node.sites.get(replica.site)?.site.statistics(replica.fragment).rows;
-        }
+    fn begin_pass(&self, phase: &'static str, table: &Table) -> Progress {
+        let sizes = table.fragments.iter().map(|fragment| self.node.sites.statistics(table, fragment.id).rows);
         let progress = Progress::current();
-        progress.begin_phase(phase, total_rows);
-        Ok(progress)
+        progress.begin_phase(phase, sizes.sum());
+        progress
     }
 
     /// Writes the entries of all rows to a new entry table, whose key rejects the duplicates of a unique index.
     async fn fill_entry_table(&self, entries: &EntryTable) -> Result<()> {
         let EntryTable { indexed, stored, .. } = entries;
         let located = stored.fragmentation_positions();
-        let progress = self.begin_pass("writing global index entries", indexed)?;
+        let progress = self.begin_pass("writing global index entries", indexed);
         for position in 0..indexed.fragments.len() {
             let mut chunks = self.stored_columns(indexed, position, None, entries.positions()).await?;
             while let Some(chunk) = chunks.try_next().await? {
@@ -314,7 +310,7 @@ impl StorageChange<'_> {
     /// on its own.
     async fn check_unique_over_fragments(&self, catalog: &Catalog, table: &Arc<Table>, index: IndexId) -> Result<()> {
         let Some(definition) = table.index(index) else { return Ok(()) };
-        let progress = self.begin_pass("validating index", table)?;
+        let progress = self.begin_pass("validating index", table);
         if catalog.sites().has_only_embedded_replicas(table) {
             let mut replicas = Vec::with_capacity(table.fragments.len());
             for position in 0..table.fragments.len() {
