@@ -7,7 +7,7 @@
 //! lock.
 
 use super::internal::{Parameter, run_text};
-use super::rounds::next_round;
+use super::rounds::{Effort, next_round};
 use crate::session::SqlSession;
 use crate::shared::EngineShared;
 use atoll_model::datetime::calendar::DAY;
@@ -40,12 +40,13 @@ const MAX_SPLITS: u32 = 40;
 /// Runs while the table's rows expire and this node is the coordinator.
 pub(super) async fn run(engine: Weak<EngineShared>, id: RelationId, job: JobHandle) {
     let mut delay = Duration::ZERO;
+    let mut effort = Effort::default();
     while let Some(engine) = next_round(&engine, delay).await {
         let Some(expiry) = Expiry::of(&engine.cluster.catalog(), id) else { return };
         job.set_name(&expiry.table);
         let mut round = Round { engine: &engine, expiry, search_time: Duration::ZERO, splits: 0, failure: None };
         let result = Box::pin(round.delete_expired()).await;
-        let pause = (round.search_time * PAUSE_PER_SEARCH_TIME).clamp(MIN_PAUSE, MAX_PAUSE);
+        let pause = (effort.record(round.search_time) * PAUSE_PER_SEARCH_TIME).clamp(MIN_PAUSE, MAX_PAUSE);
         delay = job.record_round(result, pause);
     }
 }
@@ -93,7 +94,7 @@ impl Expiry {
 struct Round<'a> {
     engine: &'a Arc<EngineShared>,
     expiry: Expiry,
-    /// The duration of the latest search.
+    /// The duration of the latest search that has succeeded.
     search_time: Duration,
     splits: u32,
     /// The first error of a deletion. The round continues with the other rows.
@@ -142,9 +143,9 @@ impl Round<'_> {
         let started_at = Instant::now();
         let result = run_text(session, &sql, std::slice::from_ref(cutoff)).await;
         let ended = session.sync(result.is_err()).await;
-        self.search_time = started_at.elapsed();
         let rows = result?.rows;
         ended?;
+        self.search_time = started_at.elapsed();
         switches.iter().try_for_each(|name| session.set_setting(name, "on"))?;
         Ok(rows.into_iter().flatten().collect())
     }
