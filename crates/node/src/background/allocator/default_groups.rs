@@ -4,6 +4,7 @@
 //! Invariant: a step is committed only if the sites and settings for which it was planned are still current.
 
 use super::group_plan::{GroupPlanner, GroupPolicy, GroupState, GroupStep, Groups};
+use super::move_plan::Trigger;
 use super::topology::{Liveness, Topology};
 use super::{Allocator, change_catalog, embedded_sites_of, node_of, set_members};
 use crate::metadata::persist::Purge;
@@ -227,7 +228,7 @@ impl ClusterSnapshot {
     /// Commits a command. Returns false instead if the snapshot is outdated.
     async fn commit(&self, node: &Arc<NodeContext>, command: CatalogCommand) -> Result<bool> {
         let mut is_current = false;
-        change_catalog(node, |latest| {
+        change_catalog(node, Trigger::Automatic, |latest| {
             is_current =
                 latest.sites() == self.catalog.sites() && latest.cluster_settings() == self.catalog.cluster_settings();
             Ok(Vec::from_iter(is_current.then_some(command)))

@@ -5,6 +5,7 @@
 //! the statement waits for it.
 
 use super::default_groups::{ClusterSnapshot, Snapshots};
+use super::move_plan::Trigger;
 use super::topology::Topology;
 use super::{Allocator, POLL_INTERVAL, change_catalog, node_of, set_members};
 use crate::shared::context::NodeContext;
@@ -46,7 +47,7 @@ pub(super) async fn replace_members(allocator: &Allocator, epoch: u64, leaving: 
     let mut groups: Vec<SiteId> = catalog.sites().groups().map(|group| group.id).collect();
     groups.sort_by_key(|group| !catalog.sites().is_default_group(*group));
     for group in groups {
-        change_catalog(&allocator.node, |latest| {
+        change_catalog(&allocator.node, Trigger::Statement, |latest| {
             replacement(latest, &allocator.topology(latest), group, leaving).map(Vec::from_iter)
         })
         .await?;

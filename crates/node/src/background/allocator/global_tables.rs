@@ -3,6 +3,7 @@
 //! Invariant: copies change only through a replica change, which drops none before the remaining ones serve.
 
 use super::change_catalog;
+use super::move_plan::Trigger;
 use crate::shared::context::NodeContext;
 use atoll_model::{Catalog, CatalogCommand, LayoutRequest, LayoutStep, Replication, Result, SiteId, Table, Tag};
 use std::collections::BTreeSet;
@@ -26,7 +27,7 @@ pub(super) async fn follow_groups(node: &Arc<NodeContext>) -> Result<bool> {
             let table = latest.tables().get(&id).filter(|table| table.is_global());
             Ok(Vec::from_iter(table.and_then(|table| next_command(latest, table))))
         };
-        match change_catalog(node, plan).await {
+        match change_catalog(node, Trigger::Automatic, plan).await {
             Ok(()) => return Ok(true),
             Err(error) => outcome = Err(error),
         }

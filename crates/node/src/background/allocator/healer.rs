@@ -106,7 +106,7 @@ impl Healer {
                 self.attempts.insert(step.unit.id, Instant::now());
                 start_move(node, snapshot, step).await?;
             } else if let Some(cancel) = move_to_lost_node(snapshot) {
-                change_catalog(node, |_| Ok(vec![cancel])).await?;
+                change_catalog(node, Trigger::Automatic, |_| Ok(vec![cancel])).await?;
             } else if running == 0 && self.attempts.is_empty() && is_stable {
                 self.settled = state;
             } else {
@@ -186,7 +186,7 @@ async fn start_move(node: &Arc<NodeContext>, snapshot: &ClusterSnapshot, step: M
     let command = moves::begin_command(catalog, &step);
     let id = table.id;
     // A move would abort a layout change that has started since the snapshot.
-    change_catalog(node, |latest| {
+    change_catalog(node, Trigger::Automatic, |latest| {
         Ok(Vec::from_iter(latest.placement().changing_tables(id).is_empty().then_some(command)))
     })
     .await
@@ -197,7 +197,7 @@ async fn start_realignment(node: &Arc<NodeContext>, step: Realignment<'_>) -> Re
     tracing::info!(table = %table.name, ?operation, "following a related table");
     let step = RepartitionStep::Begin { operation, by_load: false, down_sites: vec![] };
     let command = CatalogCommand::Repartition { table: table.name.clone(), step };
-    change_catalog(node, |latest| {
+    change_catalog(node, Trigger::Automatic, |latest| {
         let is_unchanged = latest.tables().get(&table.id).is_some_and(|current| **current == *table);
         Ok(Vec::from_iter(is_unchanged.then_some(command)))
     })

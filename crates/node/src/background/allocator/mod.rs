@@ -37,7 +37,9 @@ use crate::shared::serving::maintenance_options;
 use crate::transaction::Txn;
 use atoll_model::{Catalog, CatalogCommand, GroupOptions, NodeId, OptionChange, Result, Site, SiteId};
 use atoll_ports::cluster::{CatalogAccess as _, CommitControl as _, NodeInfo, SchemaChanges as _};
+use atoll_ports::site::BranchOptions;
 use atoll_protocol::Incarnation;
+use move_plan::Trigger;
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
@@ -79,13 +81,24 @@ impl Allocator {
     }
 }
 
+/// Begins a transaction that has locked the catalog. Automatic work soon gives up, because it is repeated anyway.
+async fn lock_catalog(node: &Arc<NodeContext>, trigger: Trigger) -> Result<Arc<Txn>> {
+    let options = match trigger {
+        Trigger::Statement => BranchOptions::default(),
+        Trigger::Automatic => maintenance_options(),
+    };
+    let txn = Txn::begin(node, options);
+    txn.lock_definitions(&[]).await?;
+    Ok(txn)
+}
+
 /// Commits the commands that `plan` derives from the catalog while that is locked.
 async fn change_catalog(
     node: &Arc<NodeContext>,
+    trigger: Trigger,
     plan: impl FnOnce(&Catalog) -> Result<Vec<CatalogCommand>> + Send,
 ) -> Result<()> {
-    let txn = Txn::begin(node, maintenance_options());
-    txn.lock_definitions(&[]).await?;
+    let txn = lock_catalog(node, trigger).await?;
     let commands = plan(&txn.catalog())?;
     for command in commands {
         txn.apply(command).await?;

@@ -3,7 +3,7 @@
 //! Invariant: a move between sites whose storage overlaps, now or after a change of members, gives the fragment a new
 //! ID. No site therefore stores two replicas under the same ID.
 
-use super::move_plan::MoveStep;
+use super::move_plan::{MoveStep, Trigger};
 use super::{Allocator, change_catalog, node_of, set_members};
 use crate::background::replicas;
 use crate::shared::context::NodeContext;
@@ -119,7 +119,7 @@ fn choose_method(catalog: &Catalog, request: &MoveRequest) -> Result<MoveMethod>
 
 /// Makes `member` the first member of its group, and lets it take over.
 async fn move_leader(node: &Arc<NodeContext>, group: SiteId, member: SiteId, wait: bool) -> Result<()> {
-    change_catalog(node, |catalog| {
+    change_catalog(node, Trigger::Automatic, |catalog| {
         let mut members = catalog.sites().storage_sites(group);
         let Some(position) = members.iter().position(|site| *site == member) else {
             let message = format!("the members of replica group \"{}\" have changed", catalog.sites().name_of(group));

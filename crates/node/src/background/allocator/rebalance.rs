@@ -6,16 +6,14 @@
 use super::default_groups::{ClusterSnapshot, Snapshots};
 use super::move_plan::{MovePlanner, MoveStep, Trigger};
 use super::{
-    Allocator, POLL_INTERVAL, change_catalog, drain, embedded_sites_of, evacuate, families, healer, moves, regions,
-    units,
+    Allocator, POLL_INTERVAL, change_catalog, drain, embedded_sites_of, evacuate, families, healer, lock_catalog,
+    moves, regions, units,
 };
 use crate::background::replicas;
 use crate::cluster::term::{NodeRequest, term_ended};
 use crate::shared::context::NodeContext;
-use crate::shared::serving::maintenance_options;
-use crate::transaction::Txn;
 use atoll_model::{Catalog, CatalogCommand, Error, ErrorKind, NodeId, Result, probes};
-use atoll_ports::cluster::{CatalogAccess as _, NodeInfo, RebalanceRequest, SchemaChanges as _};
+use atoll_ports::cluster::{CatalogAccess as _, NodeInfo, RebalanceRequest};
 use atoll_ports::task;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -258,7 +256,8 @@ async fn update_drained_nodes(
     if drained_nodes_command(&node.catalog.latest(), &change).is_none() {
         return Ok(());
     }
-    change_catalog(node, |catalog| Ok(Vec::from_iter(drained_nodes_command(catalog, &change)))).await
+    change_catalog(node, Trigger::Statement, |catalog| Ok(Vec::from_iter(drained_nodes_command(catalog, &change))))
+        .await
 }
 
 /// Returns the command that changes the drained nodes, if any. A cluster in which nothing moves by itself does not
@@ -277,14 +276,13 @@ fn drained_nodes_command(catalog: &Catalog, change: impl Fn(&mut BTreeSet<NodeId
 async fn remove_node(node: &Arc<NodeContext>, leaving: NodeId) -> Result<()> {
     let term = node.role.term.as_ref().ok_or_else(not_clustered_error)?;
     let _catalog_lock = loop {
-        change_catalog(node, |catalog| {
+        change_catalog(node, Trigger::Statement, |catalog| {
             let drops =
                 embedded_sites_of(catalog, leaving).map(|site| CatalogCommand::DropSite { name: site.name.clone() });
             Ok(drops.chain(drained_nodes_command(catalog, |nodes| nodes.retain(|node| *node != leaving))).collect())
         })
         .await?;
-        let txn = Txn::begin(node, maintenance_options());
-        txn.lock_definitions(&[]).await?;
+        let txn = lock_catalog(node, Trigger::Statement).await?;
         if embedded_sites_of(&txn.catalog(), leaving).next().is_none() {
             break txn;
         }

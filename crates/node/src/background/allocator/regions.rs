@@ -2,6 +2,7 @@
 //!
 //! Invariant: the fragments of a region are dropped only if they are empty under the exclusive locks of their tables.
 
+use super::move_plan::Trigger;
 use super::topology::Topology;
 use super::{POLL_INTERVAL, change_catalog, global_tables, node_of};
 use crate::shared::context::NodeContext;
@@ -157,7 +158,7 @@ pub(super) async fn drop_groups(node: &Arc<NodeContext>, epoch: u64, region: &st
         }
         sleep(POLL_INTERVAL).await;
     }
-    change_catalog(node, |catalog| {
+    change_catalog(node, Trigger::Statement, |catalog| {
         Ok(groups_of(catalog, region).map(|group| CatalogCommand::DropSite { name: group.name.clone() }).collect())
     })
     .await

@@ -43,6 +43,22 @@ fn removes_crashed_node_whose_replicas_are_still_serving() -> TestResult {
     remove_after_crash("refuse")
 }
 
+#[test]
+fn removal_waits_for_a_schema_change() -> TestResult {
+    let cluster = Cluster::start_unreplicated(3);
+    let mut admin = connect(cluster.node(1));
+    let leaving = rows(&mut admin, "SELECT max(node) FROM atoll.nodes WHERE NOT is_coordinator").remove(0);
+    let mut migration = connect(cluster.node(1));
+    migration.query("BEGIN; CREATE SITE extra ENGINE embedded")?;
+    thread::scope(|scope| {
+        // Automatic changes of the catalog wait for two seconds.
+        let rollback = scope.spawn(|| migration.query("SELECT pg_sleep(3); ROLLBACK"));
+        admin.query(&format!("REMOVE NODE {leaving}"))?;
+        rollback.join().map_err(|_| "the migration has panicked")??;
+        Ok(())
+    })
+}
+
 /// Competes for the catalog lock until `node` has no sites, and then gives it one. Fails once the node is removed.
 fn replace_last_site(client: &mut Client, node: usize) -> Result<(), Error> {
     loop {
