@@ -30,7 +30,11 @@ fn await_stale_read(writer: &mut Client, reader: &mut Client, query: &str) {
     let started = Instant::now();
     loop {
         let latest = rows(writer, "UPDATE t SET n = n + 1 WHERE id = 1 RETURNING n");
-        if rows(reader, query) != latest {
+        let seen = rows(reader, query);
+        if query.starts_with("BEGIN") {
+            run(reader, "COMMIT");
+        }
+        if seen != latest {
             return;
         }
         assert!(started.elapsed() < Duration::from_secs(60), "{query} has always read the present");
@@ -70,7 +74,6 @@ fn stale_reads_send_no_request_and_keep_their_guarantees() {
     run(reader, "SET atoll.max_staleness = '1min'");
     await_stale_read(writer, reader, point);
     await_stale_read(writer, reader, &format!("BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY; {point}"));
-    run(reader, "COMMIT");
     for value in 0..5 {
         run(reader, &format!("UPDATE t SET n = {value} WHERE id = 1"));
         assert_eq!(rows(reader, point), [value.to_string()], "the session sees its own commit");
