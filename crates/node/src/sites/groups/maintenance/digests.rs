@@ -11,5 +11,5 @@ pub(crate) async fn member_digests(site: &GroupSite, replica: &Replica) -> Resul
     let leader = site.leader_after_drain().await?;
     let snapshots = MemberSnapshots::take(&leader.handle).await?;
     let digests = snapshots.digests(replica).await;
-    Ok(snapshots.members().zip(digests).collect())
+    Ok(digests.into_iter().map(|(member, digest)| (member.id(), digest)).collect())
 }

@@ -12,7 +12,7 @@ use super::member_handle::MemberHandle;
 use crate::rows::checked_digest;
 use crate::sites::groups::replication::tasks::probe::no_response_error;
 use crate::sites::groups::replication::tasks::rebuild::open_snapshot;
-use atoll_model::{Error, ErrorKind, Result, SiteId, invariant};
+use atoll_model::{Error, ErrorKind, Result, invariant};
 use atoll_ports::digest::Digest;
 use atoll_ports::join::{join_all, try_join_all};
 use atoll_ports::site::{Branch, Drift, KeyRange, Replica};
@@ -86,11 +86,26 @@ pub(crate) async fn check_adoption(driver: &Driver, replica: &Replica) -> Result
 
 async fn wait_for_catch_up(driver: &Driver, member: &Member, index: Index, limit: Duration) -> Result<()> {
     let timed_out = |_| Err(Error::new(ErrorKind::SiteUnavailable, "the member has not caught up with the log"));
-    timeout(limit, driver.wait_for_apply(member.id(), index)).await.unwrap_or_else(timed_out)
+    tokio::select! {
+        biased;
+        applied = timeout(limit, driver.wait_for_apply(member.id(), index)) => applied.unwrap_or_else(timed_out),
+        () = driver.wait_until(|state| has_left(state, member).then_some(())) => {
+            Err(Error::new(ErrorKind::SiteUnavailable, "the member has left the group"))
+        }
+    }
+}
+
+fn has_left(state: &DriverState, member: &Member) -> bool {
+    state.log.progress(member.id()).is_none()
 }
 
 /// Snapshots of all members at the same log index, with the leader first.
-pub(crate) struct MemberSnapshots(Vec<MemberSnapshot>);
+pub(crate) struct MemberSnapshots {
+    driver: Arc<Driver>,
+    snapshots: Vec<MemberSnapshot>,
+    /// True if a member has caught up, but then has not given its snapshot.
+    has_missed_pause: bool,
+}
 
 /// A member and its snapshot, or the error that prevented the snapshot.
 type MemberSnapshot = (Arc<Member>, Result<Arc<dyn Branch>>);
@@ -123,7 +138,10 @@ impl MemberSnapshots {
         let in_time = handle.call(async { Ok(timeout(CATCH_UP_TIMEOUT, recovered).await) }).await?;
         in_time.map_err(|_| driver.unavailable("a transaction is in doubt"))?;
         // A pause does not stop the commits of another node that has taken over the group.
-        handle.call(async { Ok(Self::take_at_one_index(handle).await) }).await
+        let attempt = || handle.call(async { Ok(Self::take_at_one_index(handle).await) });
+        let first = attempt().await?;
+        // The pause is so short that a busy member can miss it.
+        if first.has_missed_pause { attempt().await } else { Ok(first) }
     }
 
     /// Waits for the members to catch up, and then briefly pauses commits to take the snapshots.
@@ -140,39 +158,40 @@ impl MemberSnapshots {
         let caught_up_result =
             join_all(members.iter().map(|member| wait_for_catch_up(driver, member, committed, CATCH_UP_TIMEOUT))).await;
         let (last, _pause) = CommitPause::begin(driver);
-        let take = async |(member, caught_up_result): (&Arc<Member>, Result<()>)| {
-            caught_up_result?;
+        let take = async |(member, caught_up_result): (&Arc<Member>, &Result<()>)| {
+            caught_up_result.clone()?;
             wait_for_catch_up(driver, member, last, PAUSED_CATCH_UP_TIMEOUT).await?;
             timeout(PAUSED_CATCH_UP_TIMEOUT, open_snapshot(member))
                 .await
                 .unwrap_or_else(|_| Err(no_response_error(PAUSED_CATCH_UP_TIMEOUT)))
         };
-        let snapshots = join_all(members.iter().zip(caught_up_result).map(take)).await;
+        let snapshots = join_all(members.iter().zip(&caught_up_result).map(take)).await;
         invariant!(driver.with_state(|state| state.log.last()) == last, "no batch is logged during a pause");
-        MemberSnapshots(members.into_iter().zip(snapshots).collect())
+        let mut outcomes = caught_up_result.iter().zip(&snapshots);
+        let has_missed_pause = outcomes.any(|(caught_up, snapshot)| caught_up.is_ok() && snapshot.is_err());
+        let snapshots = members.into_iter().zip(snapshots).collect();
+        MemberSnapshots { driver: handle.driver.clone(), snapshots, has_missed_pause }
     }
 
-    /// Returns the members, in the order of [`MemberSnapshots::digests`].
-    pub(crate) fn members(&self) -> impl Iterator<Item = SiteId> {
-        self.0.iter().map(|(member, _)| member.id())
-    }
-
-    pub(crate) async fn digests(&self, replica: &Replica) -> Vec<Result<Digest>> {
+    /// Returns each member's digest of a replica. Omits those that have left meanwhile, because they lose their rows.
+    pub(crate) async fn digests(&self, replica: &Replica) -> Vec<(Arc<Member>, Result<Digest>)> {
         let digest = async |(member, snapshot): &MemberSnapshot| {
             checked_digest(&*snapshot.clone()?, &member.replica(replica)).await
         };
-        join_all(self.0.iter().map(digest)).await
+        let digests = join_all(self.snapshots.iter().map(digest)).await;
+        let mut readings: Vec<_> = self.snapshots.iter().map(|(member, _)| member.clone()).zip(digests).collect();
+        self.driver.with_state(|state| readings.retain(|(member, _)| !has_left(state, member)));
+        readings
     }
 
     /// Returns a finding for each member whose replica cannot be read or differs from the most common content among the
     /// members.
     pub(crate) async fn differences(&self, replica: &Replica) -> Vec<Drift> {
         let digests = self.digests(replica).await;
-        let readable =
-            || self.0.iter().zip(&digests).filter_map(|((member, _), digest)| Some((member, *digest.as_ref().ok()?)));
+        let readable = || digests.iter().filter_map(|(member, digest)| Some((member, *digest.as_ref().ok()?)));
         let count_equal = |digest: Digest| readable().filter(|(_, other)| *other == digest).count();
         let most_common = readable().min_by_key(|(_, digest)| std::cmp::Reverse(count_equal(*digest)));
-        let difference = |((member, _), digest): (&MemberSnapshot, &Result<Digest>)| {
+        let difference = |(member, digest): &(Arc<Member>, Result<Digest>)| {
             let detail = match (digest, most_common) {
                 (Err(error), _) => uncompared_detail(error),
                 (Ok(actual), Some((other, expected))) if *actual != expected => {
@@ -185,7 +204,7 @@ impl MemberSnapshots {
             };
             Some(Drift { object: format!("member {}", member.name), detail, readable: true })
         };
-        self.0.iter().zip(&digests).filter_map(difference).collect()
+        digests.iter().filter_map(difference).collect()
     }
 }
 

@@ -141,7 +141,12 @@ fn table_becomes_global_under_writes_and_follows_the_groups_of_the_cluster() -> 
     cluster.add()?;
     await_copies(&cluster, 4)?;
     await_rows(&cluster, 4, "SELECT sum(price) FROM products WHERE price > 0", &[&total])?;
-    assert_eq!(verify_findings(&mut client, "VERIFY TABLE products"), [""; 0]);
+    // A member that is still joining its group cannot be compared yet.
+    cluster.eventually("all members are compared", |_| {
+        let findings = verify_findings(&mut connect(cluster.node(1)), "VERIFY TABLE products");
+        assert!(findings.iter().all(|finding| finding.contains(",unavailable,member ")), "{findings:?}");
+        Ok(findings.is_empty())
+    })?;
 
     run(&mut client, "REMOVE NODE 4");
     await_copies(&cluster, 3)?;
@@ -243,6 +248,9 @@ fn nodes_of_other_regions_continue_when_one_is_cut_off_during_commits() -> TestR
     await_copies(&cluster, 6)?;
     await_rows(&cluster, 3, "SELECT sum(price) FROM products", &["1190"])?;
     await_rows(&cluster, 3, "SELECT sum(balance) FROM users", &["600"])?;
+    // The default groups serve without their members in Asia, which VERIFY reports until they have reconnected.
+    let are_up = "SELECT bool_and(role IN ('leader', 'follower') AND problem IS NULL) FROM atoll.group_members";
+    await_rows(&cluster, 1, are_up, &["t"])?;
     assert_eq!(verify_findings(&mut connect(cluster.node(1)), "VERIFY"), [""; 0]);
     Ok(())
 }

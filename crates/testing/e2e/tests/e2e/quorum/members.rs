@@ -3,7 +3,8 @@
 
 use super::{Case, GroupFixture, NO_ROWS, findings, poll_until_eq, run_share_of_cases};
 use atoll_e2e::members::Host;
-use atoll_e2e::sql_helpers::{connect, expect_sql_error, run};
+use atoll_e2e::server::Atoll;
+use atoll_e2e::sql_helpers::{connect, expect_sql_error, rows, run, verify_findings};
 use std::time::Duration;
 
 const CASES: &[Case] = &[
@@ -25,6 +26,32 @@ fn member_changes_on_mariadb() {
 #[test]
 fn member_changes_on_postgresql() {
     run_share_of_cases(&Host::postgresql(), CASES);
+}
+
+#[test]
+fn verify_ignores_a_member_that_leaves() {
+    let atoll = Atoll::start();
+    let mut client = connect(&atoll);
+    let sites = Vec::from_iter((1..=12).map(|number| format!("m{number}")));
+    for site in &sites {
+        run(&mut client, &format!("CREATE SITE {site} ENGINE embedded"));
+    }
+    let options = format!("members '{}', election 'bully', patience '30s'", sites.join(", "));
+    run(&mut client, &format!("CREATE SITE g ENGINE quorum OPTIONS ({options})"));
+    run(&mut client, "CREATE TABLE t (id int PRIMARY KEY, n int) TABLESPACE g; INSERT INTO t VALUES (1, 0)");
+    std::thread::scope(|scope| {
+        let removals = scope.spawn(|| {
+            let mut client = connect(&atoll);
+            for count in (3..sites.len()).rev() {
+                run(&mut client, &format!("ALTER SITE g OPTIONS (SET members '{}')", sites[..count].join(", ")));
+                poll_until_eq(count, || rows(&mut client, "SELECT member FROM atoll.group_members").len());
+            }
+        });
+        while !removals.is_finished() {
+            run(&mut client, "UPDATE t SET n = n + 1");
+            assert_eq!(verify_findings(&mut client, "VERIFY TABLE t"), NO_ROWS);
+        }
+    });
 }
 
 /// Creates `t` on `g` with more rows than fit in one backfill batch.
