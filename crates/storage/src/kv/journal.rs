@@ -26,7 +26,7 @@ const MAX_SMALL_BATCH_ENTRIES: usize = 512;
 pub(super) struct Journal {
     db: Database,
     metadata: Keyspace,
-    /// The size of a site's full memtable.
+    /// The size above which a site's memtable is full.
     memtable_bytes: u64,
     /// Never locked during I/O.
     state: Mutex<SyncState>,

@@ -31,7 +31,10 @@ const LEVEL_COMPRESSION: [CompressionType; 2] = [CompressionType::None, Compress
 /// takes twice as long to build.
 pub(super) const FILTER_BITS_PER_KEY: f32 = 10.0;
 
-/// Returns the size above which a tree's memtable is full. `site_bytes` is that of the sites.
+/// The number of updates of the stored options after which they are compacted.
+const MAX_RUNS_OF_OPTIONS: usize = 8;
+
+/// Returns the size above which a tree's memtable is full. `site_bytes` is the size for the trees of sites.
 pub(super) fn memtable_bytes(tree: &str, site_bytes: u64) -> u64 {
     match tree {
         METADATA_TREE => 1 << 20,
@@ -93,12 +96,18 @@ pub(super) fn update_stored(lsm: &Path, site_bytes: u64) -> lsm_tree::Result<()>
     for (key, value) in outdated {
         ingestion.write(key, value)?;
     }
-    ingestion.finish()
+    ingestion.finish()?;
+    // fjall compacts this tree only when it adds or removes another, and a level can hold only 255 runs.
+    if options.l0_run_count() > MAX_RUNS_OF_OPTIONS {
+        options.major_compact(u64::MAX, 0)?;
+    }
+    Ok(())
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{LEVEL_COMPRESSION, PARTITIONED_LEVELS};
+    use super::{LEVEL_COMPRESSION, PARTITIONED_LEVELS, update_stored};
+    use crate::kv::space::keyspace_name;
     use crate::kv::{Store, StoreOptions, TxnOptions};
     use fjall::{AbstractTree as _, Database, KeyspaceCreateOptions};
     use std::time::{Duration, Instant};
@@ -139,6 +148,20 @@ mod tests {
             assert!(Instant::now() < deadline, "the full memtable should be sealed");
             std::thread::sleep(Duration::from_millis(1));
         }
+        Ok(())
+    }
+
+    #[test]
+    fn store_opens_after_many_changes_of_the_memtable_size() -> Result<(), Box<dyn std::error::Error>> {
+        let dir = tempfile::tempdir()?;
+        let options = || StoreOptions { disk_reserve: 0, ..StoreOptions::default() };
+        Store::open(dir.path(), options())?.space("main")?;
+        for change in 0..300 {
+            update_stored(&dir.path().join("lsm"), (1 << 20) + change)?;
+        }
+        Store::open(dir.path(), options())?.space("new")?;
+        let db = Database::builder(dir.path().join("lsm")).open()?;
+        assert!(["main", "new"].iter().all(|site| db.keyspace_exists(&keyspace_name(site))));
         Ok(())
     }
 }
