@@ -7,7 +7,7 @@
 //! lock.
 
 use super::internal::{Parameter, run_text};
-use super::rounds::{Effort, next_round};
+use super::rounds::{WorkTime, next_round};
 use crate::session::SqlSession;
 use crate::shared::EngineShared;
 use atoll_model::datetime::calendar::DAY;
@@ -40,13 +40,13 @@ const MAX_SPLITS: u32 = 40;
 /// Runs while the table's rows expire and this node is the coordinator.
 pub(super) async fn run(engine: Weak<EngineShared>, id: RelationId, job: JobHandle) {
     let mut delay = Duration::ZERO;
-    let mut effort = Effort::default();
+    let mut work_time = WorkTime::default();
     while let Some(engine) = next_round(&engine, delay).await {
         let Some(expiry) = Expiry::of(&engine.cluster.catalog(), id) else { return };
         job.set_name(&expiry.table);
         let mut round = Round { engine: &engine, expiry, search_time: Duration::ZERO, splits: 0, failure: None };
         let result = Box::pin(round.delete_expired()).await;
-        let pause = (effort.record(round.search_time) * PAUSE_PER_SEARCH_TIME).clamp(MIN_PAUSE, MAX_PAUSE);
+        let pause = (work_time.record(round.search_time) * PAUSE_PER_SEARCH_TIME).clamp(MIN_PAUSE, MAX_PAUSE);
         delay = job.record_round(result, pause);
     }
 }

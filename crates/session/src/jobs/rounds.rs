@@ -25,11 +25,11 @@ pub(super) async fn next_round(engine: &Weak<EngineShared>, delay: Duration) -> 
 
 /// The time that a job's repeated work takes, from which the job derives its pause.
 #[derive(Default)]
-pub(super) struct Effort {
+pub(super) struct WorkTime {
     previous: Duration,
 }
 
-impl Effort {
+impl WorkTime {
     /// Records a duration, and returns the shorter of the last two. A single long one may be due to a failover.
     pub(super) fn record(&mut self, duration: Duration) -> Duration {
         std::mem::replace(&mut self.previous, duration).min(duration)
@@ -42,8 +42,8 @@ mod tests {
 
     #[test]
     fn only_repeated_long_work_counts() {
-        let mut effort = Effort::default();
-        let efforts = [9, 1, 9, 8, 9, 1].map(|seconds| effort.record(Duration::from_secs(seconds)).as_secs());
-        assert_eq!(efforts, [0, 1, 1, 8, 8, 1]);
+        let mut work_time = WorkTime::default();
+        let times = [9, 1, 9, 8, 9, 1].map(|seconds| work_time.record(Duration::from_secs(seconds)).as_secs());
+        assert_eq!(times, [0, 1, 1, 8, 8, 1]);
     }
 }

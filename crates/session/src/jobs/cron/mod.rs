@@ -11,7 +11,7 @@ mod agenda;
 mod run;
 mod tables;
 
-use super::rounds::{Effort, next_round};
+use super::rounds::{WorkTime, next_round};
 use crate::session::SqlSession;
 use crate::settings::cron as names;
 use crate::shared::EngineShared;
@@ -93,7 +93,7 @@ struct Scheduler {
     unrecorded: Vec<Outcome>,
     /// The end of the pause after the last cleanup.
     cleanup_at: Option<Instant>,
-    cleanup_effort: Effort,
+    cleanup_time: WorkTime,
     /// The `cron.max_run_details` that the history obeys, unless a run has been claimed since.
     cleaned_for: Option<i64>,
 }
@@ -181,8 +181,8 @@ impl Scheduler {
         let running = self.running.values().filter_map(|handle| handle.run);
         let open: Vec<i64> = running.chain(self.unrecorded.iter().filter_map(|outcome| outcome.run)).collect();
         let result = tables.clean_up(&open, options.max_run_details).await;
-        let effort = if result.is_ok() { self.cleanup_effort.record(started_at.elapsed()) } else { Duration::ZERO };
-        let pause = (effort * PAUSE_PER_CLEANUP_TIME).max(MIN_CLEANUP_PAUSE);
+        let work_time = if result.is_ok() { self.cleanup_time.record(started_at.elapsed()) } else { Duration::ZERO };
+        let pause = (work_time * PAUSE_PER_CLEANUP_TIME).max(MIN_CLEANUP_PAUSE);
         self.cleanup_at = Some(Instant::now() + pause);
         self.cleaned_for = (open.is_empty() && matches!(result, Ok(0))).then_some(options.max_run_details);
         result.map(drop)
