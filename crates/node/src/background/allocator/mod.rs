@@ -35,7 +35,7 @@ use super::splits::SplitManager;
 use crate::shared::context::NodeContext;
 use crate::shared::serving::maintenance_options;
 use crate::transaction::Txn;
-use atoll_model::{Catalog, CatalogCommand, GroupOptions, NodeId, OptionChange, Result, Site, SiteId};
+use atoll_model::{Catalog, CatalogCommand, ErrorKind, GroupOptions, NodeId, OptionChange, Result, Site, SiteId};
 use atoll_ports::cluster::{CatalogAccess as _, CommitControl as _, NodeInfo, SchemaChanges as _};
 use atoll_ports::site::BranchOptions;
 use atoll_protocol::Incarnation;
@@ -81,15 +81,19 @@ impl Allocator {
     }
 }
 
-/// Begins a transaction that has locked the catalog. Automatic work soon gives up, because it is repeated anyway.
+/// Begins a transaction that has locked the catalog. A statement makes several short attempts, because other DDL queues
+/// behind each.
 async fn lock_catalog(node: &Arc<NodeContext>, trigger: Trigger) -> Result<Arc<Txn>> {
-    let options = match trigger {
-        Trigger::Statement => BranchOptions::default(),
-        Trigger::Automatic => maintenance_options(),
-    };
-    let txn = Txn::begin(node, options);
-    txn.lock_definitions(&[]).await?;
-    Ok(txn)
+    let started_at = Instant::now();
+    loop {
+        let txn = Txn::begin(node, maintenance_options());
+        let result = txn.lock_definitions(&[]).await;
+        let may_retry = trigger == Trigger::Statement && started_at.elapsed() < BranchOptions::LOCK_TIMEOUT;
+        match result {
+            Err(error) if may_retry && error.kind() == ErrorKind::LockTimeout => {}
+            result => return result.map(|_| txn),
+        }
+    }
 }
 
 /// Commits the commands that `plan` derives from the catalog while that is locked.
