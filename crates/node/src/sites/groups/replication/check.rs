@@ -103,8 +103,8 @@ fn has_left(state: &DriverState, member: &Member) -> bool {
 pub(crate) struct MemberSnapshots {
     driver: Arc<Driver>,
     snapshots: Vec<MemberSnapshot>,
-    /// True if a member has caught up, but then has not given its snapshot.
-    has_missed_pause: bool,
+    /// True if the members have changed, or if one has caught up and then missed the short pause.
+    deserves_retry: bool,
 }
 
 /// A member and its snapshot, or the error that prevented the snapshot.
@@ -140,8 +140,11 @@ impl MemberSnapshots {
         // A pause does not stop the commits of another node that has taken over the group.
         let attempt = || handle.call(async { Ok(Self::take_at_one_index(handle).await) });
         let first = attempt().await?;
-        // The pause is so short that a busy member can miss it.
-        if first.has_missed_pause { attempt().await } else { Ok(first) }
+        if !first.deserves_retry {
+            return Ok(first);
+        }
+        drop(first);
+        attempt().await
     }
 
     /// Waits for the members to catch up, and then briefly pauses commits to take the snapshots.
@@ -169,18 +172,21 @@ impl MemberSnapshots {
         invariant!(driver.with_state(|state| state.log.last()) == last, "no batch is logged during a pause");
         let mut outcomes = caught_up_result.iter().zip(&snapshots);
         let has_missed_pause = outcomes.any(|(caught_up, snapshot)| caught_up.is_ok() && snapshot.is_err());
-        let snapshots = members.into_iter().zip(snapshots).collect();
-        MemberSnapshots { driver: handle.driver.clone(), snapshots, has_missed_pause }
+        let mut snapshots: Vec<MemberSnapshot> = members.into_iter().zip(snapshots).collect();
+        // A member that has left may have lost its rows before its snapshot.
+        driver.with_state(|state| snapshots.retain(|(member, _)| !has_left(state, member)));
+        let deserves_retry = has_missed_pause || snapshots.len() < caught_up_result.len();
+        MemberSnapshots { driver: handle.driver.clone(), snapshots, deserves_retry }
     }
 
-    /// Returns each member's digest of a replica. Omits those that have left meanwhile, because they lose their rows.
+    /// Returns each member's digest of a replica. Omits members that cannot be read because they have left.
     pub(crate) async fn digests(&self, replica: &Replica) -> Vec<(Arc<Member>, Result<Digest>)> {
         let digest = async |(member, snapshot): &MemberSnapshot| {
             checked_digest(&*snapshot.clone()?, &member.replica(replica)).await
         };
         let digests = join_all(self.snapshots.iter().map(digest)).await;
         let mut readings: Vec<_> = self.snapshots.iter().map(|(member, _)| member.clone()).zip(digests).collect();
-        self.driver.with_state(|state| readings.retain(|(member, _)| !has_left(state, member)));
+        self.driver.with_state(|state| readings.retain(|(member, digest)| digest.is_ok() || !has_left(state, member)));
         readings
     }
 
