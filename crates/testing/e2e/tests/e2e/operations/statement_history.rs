@@ -13,6 +13,8 @@ fn wait_for_locks(waiting: &dyn Server, holding: &dyn Server) {
     let admin = &mut connect(holding);
     let waiter = &mut connect(waiting);
     let holder = &mut connect(holding);
+    // `pg_locks` also lists a node's request for a free table lock, which does not count as a wait.
+    let has_waiter = "SELECT count(*) > 0 FROM pg_locks WHERE NOT granted AND cardinality(pg_blocking_pids(pid)) > 0";
     for (holds, waits) in [
         ("UPDATE t SET n = 0", "UPDATE t SET n = n + 1 WHERE id = 1"),
         ("LOCK TABLE t", "DELETE FROM t WHERE id = 7"),
@@ -21,7 +23,7 @@ fn wait_for_locks(waiting: &dyn Server, holding: &dyn Server) {
         run(holder, &format!("BEGIN; {holds}"));
         std::thread::scope(|scope| {
             scope.spawn(|| run(waiter, waits));
-            await_query_result(admin, "SELECT count(*) > 0 FROM pg_locks WHERE NOT granted", &["t"]);
+            await_query_result(admin, has_waiter, &["t"]);
             run(holder, "COMMIT");
         });
     }
