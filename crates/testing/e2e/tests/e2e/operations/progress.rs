@@ -155,6 +155,8 @@ fn work_of_other_nodes_is_listed_and_cancelled() -> TestResult {
     cancel(&mut admin, "layout change");
     assert_eq!(change.join().ok(), Some(false));
 
+    // The rebuild must still be running when it is cancelled. These rows extend it from 3 to about 15 seconds.
+    run(&mut admin, "INSERT INTO \"T t\" SELECT -g, repeat(md5(g::text), 50) FROM generate_series(1, 8000) g");
     cluster.stop(3)?;
     cluster.replace_disk(3, None)?;
     cluster.launch(3)?;
