@@ -40,6 +40,8 @@ pub(crate) struct Summary {
     pub changes_scanned_rows: bool,
     /// True if a scan may start after the statement has called a routine.
     pub may_scan_again: bool,
+    /// True if a scan may start after a change has read its input and locked its rows.
+    pub may_scan_after_locking: bool,
     /// True if a view's check option applies to updated rows. It must not reject a row that is computed from an
     /// outdated version.
     checks_updates_of_view: bool,
@@ -67,6 +69,7 @@ impl Summary {
             has_early_triggers: false,
             changes_scanned_rows: false,
             may_scan_again: false,
+            may_scan_after_locking: false,
             checks_updates_of_view: false,
             needs_row_rules: false,
             updates_referenced_key: false,
@@ -75,6 +78,8 @@ impl Summary {
         root.operators().into_iter().for_each(|operator| summary.add_operator(operator));
         summary.may_scan_again &= !summary.scanned.is_empty();
         summary.may_scan_again |= summary.calls_stable_routines;
+        summary.may_scan_after_locking =
+            summary.changes_scanned_rows && (summary.calls_stable_routines || scans_outside_input(root));
         let changed: BTreeSet<RelationId> = summary.rules.targets.iter().map(|(id, ..)| *id).collect();
         summary.postpones_foreign_keys = changed.len() > 1
             && (summary.updates_referenced_key || has_reference_cycle(summary.rules.catalog(), changed));
@@ -195,6 +200,18 @@ impl Summary {
             }
         }
     }
+}
+
+/// Returns true if the input of the first update or delete does not have all scans of a statement.
+fn scans_outside_input(root: &Relation) -> bool {
+    let count_scans = |relation: &Relation| {
+        relation.operators().iter().filter(|operator| matches!(operator, Relation::Scan(_))).count()
+    };
+    let in_input = root.operators().into_iter().find_map(|operator| match operator {
+        Relation::Modify(input, modify) if modify.old_row.is_some() => Some(count_scans(input)),
+        _ => None,
+    });
+    count_scans(root) > in_input.unwrap_or(0)
 }
 
 /// Returns true if a foreign key references a column, given by its index among the table's visible columns.

@@ -642,7 +642,13 @@ impl ChangeTargets for TransactionBackend<'_> {
     async fn lock_ahead(&mut self, change: &Modify) -> Result<()> {
         let frame = self.frame();
         let Some(rows) = &mut self.locked_rows else { return Ok(()) };
-        let Some(mut stale) = rows.lock(&frame, self.plan, change).await? else { return Ok(()) };
+        let Some(mut stale) = rows.lock(&frame, self.plan, change).await? else {
+            // Triggers and routines must see the commits of the locks' previous holders.
+            if !self.plan.summary.may_scan_after_locking {
+                frame.release_snapshot();
+            }
+            return Ok(());
+        };
         let missed = self.missed_tables.as_deref();
         self.matched_rows = MatchedRows::of(self.plan, &mut stale, self.must_converge, missed, self.cx)?;
         self.stale_changes = vec![stale];
