@@ -73,7 +73,8 @@ pub(super) fn waits_for_duplicate(case: &Case<'_>) -> bool {
     let Some(Outcome::Error { sqlstate, message }) = &case.event.reference else { return false };
     let locks_row = message.contains("_pkey")
         || locks_in(case, is_checked_as_exclusion)
-        || case.rivals().any(|other| other.statement.on_conflict().is_some());
+        || case.rivals().any(|other| other.statement.on_conflict().is_some())
+        || (message.contains("_id_key") && case.rivals().any(|other| case.locks_for_key_share(other)));
     ["23505", "23P01"].contains(&sqlstate.as_str()) && locks_row && case.meets_extra_lock()
 }
 

@@ -70,7 +70,7 @@ static DIFFERENCES: &[Difference] = &[
             has_updating_trigger || matches!(case.event.statement, Statement::Change(_) | Statement::Merge(_));
         changes_old_row
             && has_waited_on_subject
-            && (!has_waited_on_reference || locks_several_rows_ahead(case))
+            && (!has_waited_on_reference || locks_several_rows_ahead(case) || locks_in_subquery(case.event))
             && case.event.reference_error().is_some_and(is_invalid_row)
     }),
     harmless(RARE_DIFFERENCES, "violates a view's check option fails without waiting", |case| {
@@ -204,6 +204,12 @@ static DIFFERENCES: &[Difference] = &[
     harmless(MANUAL, "A statement waits for the row's lock before it fails with 40001", |case| {
         case.event.subject.is_none() && case.event.reference_error() == Some("40001")
     }),
+    diverging(MANUAL, "`SKIP LOCKED` skips it while it is locked", |case| {
+        case.event.statement.lock().is_some_and(|lock| lock.wait == Wait::SkipLocked)
+            && case.event.reference_error() == Some("40001")
+            && case.event.subject_error().is_none()
+            && case.rivals().any(|other| case.history.holds_locks(other))
+    }),
     diverging(MANUAL, "which is then deleted or gets another key | Keeps the old key locked", |case| {
         let has_lost_row = |waiter: &Event| {
             let mut others = case.history.others_since(waiter.transaction, waiter.time);
@@ -248,6 +254,17 @@ static DIFFERENCES: &[Difference] = &[
     diverging(RARE_DIFFERENCES, "whose keys have deferred checks pending", constraints::precedes_deferred_check),
     // Foreign keys.
     diverging(MANUAL, "A deferred key locks its rows at once", constraints::locks_before_deferred_check),
+    diverging(MANUAL, "fails with 40001 if DDL changes the referencing table meanwhile", |case| {
+        let has_foreign_key = |id: TableId| case.schedule.schema.tables[id.0].foreign_key.is_some();
+        let redefines_child = |other: &Event| {
+            ddl_table(other).is_some_and(|table| has_foreign_key(table) && case.event.statement.target() != Some(table))
+                && case.history.has_committed(other.transaction)
+        };
+        let event = case.event;
+        (event.statement.may_delete() || event.statement.assigns("id"))
+            && event.subject_error() == Some("40001")
+            && case.concurrent().any(redefines_child)
+    }),
     diverging(MANUAL, "A check waits for a referenced row that is being inserted", constraints::waits_for_new_parent),
     diverging(MANUAL, "`NO ACTION` and `RESTRICT` lock the referencing rows `FOR SHARE`", constraints::waits_for_child),
     diverging(MANUAL, "accepts a referenced row that is newer than the snapshot", constraints::accepts_later_parent),
@@ -286,9 +303,25 @@ fn restarts(case: &Case<'_>) -> bool {
         Statement::Select(select) => {
             select.joins.iter().any(|join| join.form == Input::Lateral || (join.is_outer && !is_table(join)))
         }
-        _ => false,
+        _ => has_early_trigger(case) && may_scan_after_locking(case),
     };
     restarts_after_any_change || case.concurrent().any(|other| may_remove_row(other, event))
+}
+
+fn has_early_trigger(case: &Case<'_>) -> bool {
+    let mut triggers = case.target_of(case.event).into_iter().flat_map(|table| &table.triggers);
+    triggers.any(|trigger| trigger.definition.contains("BEFORE"))
+}
+
+/// Returns true if a change may read tables for more than finding its rows.
+fn may_scan_after_locking(case: &Case<'_>) -> bool {
+    let statement = &case.event.statement;
+    let assigns_subquery = match statement {
+        Statement::Change(change) => change.assignments.iter().any(|assignment| assignment.reads.is_some()),
+        Statement::Merge(merge) => merge.clauses.iter().any(|clause| clause.contains("SELECT")),
+        _ => false,
+    };
+    assigns_subquery || statement.has_with_clause()
 }
 
 /// Returns true if a statement may delete a row that `waiter` locks, or give it another key.
@@ -369,6 +402,13 @@ fn locks_several_rows_ahead(case: &Case<'_>) -> bool {
     let locks_ahead = case.target_of(event).is_some_and(|table| !table.triggers.is_empty())
         || event.statement.target().is_some_and(|table| case.is_view(table));
     may_have_several_rows && locks_ahead && event.isolation == Isolation::ReadCommitted
+}
+
+/// Returns true if a subquery locks the rows of a change. The reference waits there, and still computes from the old row.
+fn locks_in_subquery(event: &Event) -> bool {
+    let Statement::Change(Change { targets, .. }) = &event.statement else { return false };
+    matches!(targets, Targets::LockedBySubquery(_) | Targets::LockedByWith(_))
+        && event.isolation == Isolation::ReadCommitted
 }
 
 /// Returns true for a change by key that finds no row on the reference.
