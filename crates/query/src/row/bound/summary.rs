@@ -78,8 +78,8 @@ impl Summary {
         root.operators().into_iter().for_each(|operator| summary.add_operator(operator));
         summary.may_scan_again &= !summary.scanned.is_empty();
         summary.may_scan_again |= summary.calls_stable_routines;
-        summary.may_scan_after_locking =
-            summary.changes_scanned_rows && (summary.calls_stable_routines || scans_outside_input(root));
+        summary.may_scan_after_locking = summary.changes_scanned_rows
+            && (summary.calls_stable_routines || summary.describes_snapshot || scans_outside_input(root));
         let changed: BTreeSet<RelationId> = summary.rules.targets.iter().map(|(id, ..)| *id).collect();
         summary.postpones_foreign_keys = changed.len() > 1
             && (summary.updates_referenced_key || has_reference_cycle(summary.rules.catalog(), changed));

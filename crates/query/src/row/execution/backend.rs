@@ -641,8 +641,11 @@ impl ChangeTargets for TransactionBackend<'_> {
 
     async fn lock_ahead(&mut self, change: &Modify) -> Result<()> {
         let frame = self.frame();
-        let Some(rows) = &mut self.locked_rows else { return Ok(()) };
-        let Some(mut stale) = rows.lock(&frame, self.plan, change).await? else {
+        let stale = match &mut self.locked_rows {
+            Some(rows) => rows.lock(&frame, self.plan, change).await?,
+            None => None,
+        };
+        let Some(mut stale) = stale else {
             // Triggers and routines must see the commits of the locks' previous holders.
             if !self.plan.summary.may_scan_after_locking {
                 frame.release_snapshot();

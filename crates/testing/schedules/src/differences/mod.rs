@@ -254,7 +254,7 @@ static DIFFERENCES: &[Difference] = &[
     diverging(RARE_DIFFERENCES, "whose keys have deferred checks pending", constraints::precedes_deferred_check),
     // Foreign keys.
     diverging(MANUAL, "A deferred key locks its rows at once", constraints::locks_before_deferred_check),
-    diverging(MANUAL, "fails with 40001 if DDL changes the referencing table meanwhile", |case| {
+    diverging(MANUAL, "can fail with 40001 if DDL changes the referencing table meanwhile", |case| {
         let has_foreign_key = |id: TableId| case.schedule.schema.tables[id.0].foreign_key.is_some();
         let redefines_child = |other: &Event| {
             ddl_table(other).is_some_and(|table| has_foreign_key(table) && case.event.statement.target() != Some(table))
