@@ -10,7 +10,7 @@
 
 use super::journal_end::{self, BatchRange, JournalEnd};
 use super::journal_file::{LoadMark, SYNC_MARK_KEY};
-use super::memtables::{BATCHES_PER_SEALING, seal_full};
+use super::sealing::{BATCHES_PER_SEALING, seal_full};
 use atoll_model::Result;
 use fjall::{AbstractTree as _, Database, Keyspace, OwnedWriteBatch, PersistMode, Slice};
 use parking_lot::Mutex;

@@ -1,4 +1,4 @@
-//! Seals full memtables, frees those that no snapshot reads, and measures the others.
+//! Frees the memtables that no snapshot reads, and measures the others.
 //!
 //! Each flush or compaction gives a tree a new *version*, which is a set of memtables and SSTables. A snapshot reads the
 //! version that was current when it was taken. The LSM engine retains all versions since the oldest snapshot, so one
@@ -10,31 +10,10 @@
 use super::error::lsm_error;
 use super::shared::Shared;
 use super::snapshots::Snapshots;
-use super::tree_options::memtable_bytes;
+use atoll_model::Result;
 use atoll_model::memory::BUDGET;
-use atoll_model::{Result, probes};
-use fjall::{AbstractTree as _, Database, Keyspace};
+use fjall::{AbstractTree as _, Keyspace};
 use std::collections::BTreeMap;
-
-/// The number of batches after which the journal calls [`seal_full`].
-pub(super) const BATCHES_PER_SEALING: u64 = 16;
-
-/// Seals the full memtables that the engine's workers have not sealed yet.
-///
-/// Each write to a full memtable adds a request to the workers' bounded queue. The worker that serves one then waits
-/// for room in that same queue, so the queue must never fill. Test: `full_memtable_is_sealed_while_workers_are_busy`.
-pub(super) fn seal_full(db: &Database, site_bytes: u64) -> fjall::Result<()> {
-    let is_full = |tree: &&Keyspace| tree.tree.active_memtable().size() > memtable_bytes(tree.name(), site_bytes);
-    let trees = db.supervisor.keyspaces.read().map_err(|_| fjall::Error::Poisoned)?;
-    let full: Vec<Keyspace> = trees.values().filter(is_full).cloned().collect();
-    // Sealing takes this lock again.
-    drop(trees);
-    for tree in full {
-        probes::rare("store: the committer seals a memtable");
-        tree.rotate_memtable()?;
-    }
-    Ok(())
-}
 
 /// See [`Store::trim_memory`](super::Store::trim_memory).
 pub(crate) fn trim(shared: &Shared) -> Result<u64> {
@@ -127,7 +106,7 @@ fn drop_unread_versions(keyspace: &Keyspace, snapshots: &Snapshots) -> fjall::Re
 
 #[cfg(test)]
 mod tests {
-    use super::{BATCHES_PER_SEALING, trim_to};
+    use super::trim_to;
     use crate::kv::{Store, StoreOptions, TxnOptions};
     use fjall::AbstractTree as _;
 
@@ -146,31 +125,6 @@ mod tests {
             let is_active = [&small, &large].map(|space| space.keyspace.tree.active_memtable().size() > 0);
             assert_eq!(is_active, expected, "limit {limit}");
         }
-        Ok(())
-    }
-
-    #[test]
-    fn full_memtable_is_sealed_while_workers_are_busy() -> Result<(), Box<dyn std::error::Error>> {
-        let dir = tempfile::tempdir()?;
-        let options = StoreOptions { workers: 1, memtable_bytes: 10_000, disk_reserve: 0, ..StoreOptions::default() };
-        let store = Store::open(dir.path(), options)?;
-        let slow = store.space("slow")?;
-        let busy = store.space("busy")?;
-        let runtime = tokio::runtime::Builder::new_current_thread().build()?;
-        let write = |space, payload: &[u8]| {
-            let txn = store.begin(TxnOptions::default());
-            txn.put(space, b"key", payload)?;
-            runtime.block_on(txn.commit())
-        };
-        write(&slow, b"small")?;
-        let _flush_lock = slow.keyspace.tree.get_flush_lock();
-        slow.keyspace.rotate_memtable()?;
-
-        write(&busy, &[7; 20_000])?;
-        for _ in 0..BATCHES_PER_SEALING {
-            write(&busy, b"small")?;
-        }
-        assert_eq!(busy.keyspace.sealed_memtable_count(), 1);
         Ok(())
     }
 }

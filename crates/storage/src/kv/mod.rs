@@ -60,6 +60,7 @@ mod responder;
 mod row_cache;
 mod salvage;
 mod scan;
+mod sealing;
 mod shared;
 mod sink;
 mod site_writes;
