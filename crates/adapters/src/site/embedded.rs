@@ -898,7 +898,7 @@ impl LargeCommits for EmbeddedBranch {
 
     async fn build_commit(&self, _: bool) -> Result<()> {
         self.rollback_if_failed()?;
-        self.build_time.measure(self.txn.build()).await
+        self.build_time.measure(self.txn.build_ahead()).await
     }
 
     fn commit_allowance(&self) -> Duration {

@@ -6,6 +6,7 @@
 //! | [`MAX_PACED_L0_RUNS`](super::compaction::MAX_PACED_L0_RUNS) | Compactions run at full speed, and purges wait |
 //! | [`MAX_L0_RUNS_FOR_WRITERS`] | Writers are [slowed](Space::write_delay), and the compactor helps the engine |
 //! | [`MAX_L0_RUNS_FOR_INGESTION`] | Large commits wait |
+//! | [`MAX_PACED_L0_RUNS_OF_LOADS`](super::compaction::MAX_PACED_L0_RUNS_OF_LOADS) | Compactions run at full speed, even if loads of low priority have added the runs |
 //! | [`MAX_L0_RUNS_FOR_COMMITS`] | The committer [defers](super::deferred) the tree's other commits |
 //!
 //! Invariant: the committer never waits for the tree of a site. Test: `crowded_tree_delays_only_its_own_commits`.

@@ -74,6 +74,7 @@ impl Builds {
             stamp,
             db: shared.db.clone(),
             compactor: shared.compactor.clone(),
+            compactions: shared.compactions.clone(),
             metadata: shared.metadata.clone(),
             undo: shared.undo.keyspace.clone(),
             undo_room: max_undo_bytes.min(free_bytes.saturating_sub(shared.options.disk_reserve) / 2),

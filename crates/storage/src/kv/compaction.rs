@@ -2,8 +2,9 @@
 //! [`BulkThread`], which also favors loads that are still running. The filter keeps every entry, except those of a
 //! fragment that is being [purged](super::purge).
 //!
-//! Invariant: a compaction pauses only while nothing is about to wait for it: its tree has few runs in level 0, a
-//! worker is free, and no urgent purge is dropping files. Test: `compactions_pause_unless_they_are_awaited`.
+//! Invariant: a compaction pauses only while at most bulk work is about to wait for it: its tree has few runs in level 0
+//! apart from those of loads, a worker is free, and no urgent purge is dropping files.
+//! Tests: `compactions_pause_unless_they_are_awaited`, `runs_of_loads_that_give_way_do_not_hurry_compactions`.
 
 use super::keys::KeyBounds;
 use super::levels::SLICE_BYTES;
@@ -31,6 +32,15 @@ const STEP: Duration = Duration::from_millis(10);
 /// higher number.
 pub(super) const MAX_PACED_L0_RUNS: usize = 6;
 
+/// The same number for a tree into which loads of low priority are going. They stop adding runs below it.
+pub(super) const MAX_PACED_L0_RUNS_OF_LOADS: usize = 13;
+
+/// The time after such a load during which it accounts for the runs of its tree.
+const LOAD_PERIOD: Duration = Duration::from_secs(10);
+
+/// The time for which urgent work counts as waiting for a tree. It repeats its request more often.
+const WAIT_PERIOD: Duration = Duration::from_millis(100);
+
 /// The largest tree that is compacted as a whole.
 const MAX_WHOLE_ENTRIES: usize = 8_000_000;
 const MAX_WHOLE_BYTES: u64 = 1 << 30;
@@ -56,12 +66,20 @@ pub(super) struct PurgedRange {
     priority: Priority,
 }
 
+/// The last times at which a tree had to have room in level 0.
+#[derive(Clone, Copy, Default)]
+struct Demand {
+    of_low_load: Option<Instant>,
+    of_urgent_work: Option<Instant>,
+}
+
 /// The pacing of one store's compactions. It ends when this is dropped.
 #[derive(Default)]
 pub(crate) struct Compactions {
     workers: usize,
     /// The trees of the sites and their directories, by keyspace name.
     trees: Mutex<BTreeMap<String, (AnyTree, PathBuf)>>,
+    demands: Mutex<BTreeMap<String, Demand>>,
     must_hurry: AtomicBool,
     /// Has a weak reference for each running compaction.
     running: Arc<()>,
@@ -97,6 +115,23 @@ impl Compactions {
         range
     }
 
+    /// Records that a load of low priority is about to add a run to a tree, or waits for room there.
+    pub(super) fn record_low_load(&self, keyspace: &Keyspace) {
+        self.demands.lock().entry(keyspace.name().to_string()).or_default().of_low_load = Some(Instant::now());
+    }
+
+    /// Records that urgent work waits for room in a tree.
+    pub(super) fn record_urgent_wait(&self, keyspace: &Keyspace) {
+        self.demands.lock().entry(keyspace.name().to_string()).or_default().of_urgent_work = Some(Instant::now());
+    }
+
+    fn max_paced_runs(&self, keyspace: &str) -> usize {
+        let demand = self.demands.lock().get(keyspace).copied().unwrap_or_default();
+        let is_loaded = demand.of_low_load.is_some_and(|at| at.elapsed() < LOAD_PERIOD);
+        let is_awaited = demand.of_urgent_work.is_some_and(|at| at.elapsed() < WAIT_PERIOD);
+        if is_loaded && !is_awaited { MAX_PACED_L0_RUNS_OF_LOADS } else { MAX_PACED_L0_RUNS }
+    }
+
     /// Only the caller of [`Compactions::discard`] keeps a range alive once the lock is released.
     fn map_purged<T>(&self, keyspace: &str, map: impl Fn(&PurgedRange) -> T) -> Vec<T> {
         let purged = self.purged.lock();
@@ -117,13 +152,13 @@ impl Compactions {
         self.must_hurry.store(true, Ordering::Relaxed);
     }
 
-    /// Returns true if nothing is about to wait for a compaction of this tree.
+    /// Returns true if at most bulk work is about to wait for a compaction of this tree.
     fn may_pause(&self, keyspace: &str) -> bool {
         // The first worker does not compact, and spins while no other one is free.
         Arc::weak_count(&self.running) + 1 < self.workers
             && !self.must_hurry.load(Ordering::Relaxed)
             && !self.map_purged(keyspace, |range| range.priority.is_low()).contains(&false)
-            && self.tree(keyspace).is_some_and(|(tree, _)| tree.l0_run_count() <= MAX_PACED_L0_RUNS)
+            && self.tree(keyspace).is_some_and(|(tree, _)| tree.l0_run_count() <= self.max_paced_runs(keyspace))
     }
 }
 
@@ -250,6 +285,23 @@ mod tests {
             add_run(&keyspace, 2)?;
         }
         assert!(!pauses());
+        Ok(())
+    }
+
+    #[test]
+    fn runs_of_loads_that_give_way_do_not_hurry_compactions() -> TestResult {
+        let dir = tempfile::tempdir()?;
+        let all = Compactions::new(4);
+        let db = Database::builder(dir.path()).worker_threads_unchecked(0).open()?;
+        let keyspace = db.keyspace("site", KeyspaceCreateOptions::default)?;
+        all.register(&keyspace);
+        (0..MAX_PACED_L0_RUNS_OF_LOADS).try_for_each(|_| add_run(&keyspace, 2))?;
+        assert!(!all.may_pause("site"));
+
+        all.record_low_load(&keyspace);
+        assert!(all.may_pause("site"));
+        add_run(&keyspace, 2)?;
+        assert!(!all.may_pause("site"), "other writes have added runs");
         Ok(())
     }
 }

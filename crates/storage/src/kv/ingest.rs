@@ -15,6 +15,7 @@
 //!   deleted keys. Test: `deleted_keys_do_not_return_from_the_journal`.
 
 use super::backpressure::{Backlog, MAX_L0_RUNS_FOR_INGESTION, MIN_LOGGED_STALL, relieve_level_0};
+use super::compaction::Compactions;
 use super::compactor::{Compactor, Flush, wait_for_other_compaction};
 use super::error::{lsm_error, panic_text};
 use super::ingestion::{BuildFailure, Built, Ingestion};
@@ -81,6 +82,7 @@ pub(super) struct Builder {
     pub(super) stamp: u64,
     pub(super) db: Database,
     pub(super) compactor: Arc<Compactor>,
+    pub(super) compactions: Arc<Compactions>,
     pub(super) metadata: Keyspace,
     pub(super) undo: Keyspace,
     /// The size that the undo records may have, if the journal can take the changes instead.
@@ -147,7 +149,17 @@ impl Builder {
     fn wait_for_level_0(&self, tree: &Keyspace) -> Result<(), BuildFailure> {
         let started_at = Instant::now();
         let mut log_after = MIN_LOGGED_STALL;
-        while relieve_level_0(&self.compactor, tree, MAX_L0_RUNS_FOR_INGESTION).map_err(failure_in(tree))? {
+        loop {
+            let is_low = self.ingestion.priority.is_low();
+            if is_low {
+                self.compactions.record_low_load(tree);
+            }
+            if !relieve_level_0(&self.compactor, tree, MAX_L0_RUNS_FOR_INGESTION).map_err(failure_in(tree))? {
+                return Ok(());
+            }
+            if !is_low {
+                self.compactions.record_urgent_wait(tree);
+            }
             self.check_wanted()?;
             let waited = started_at.elapsed();
             if waited >= log_after {
@@ -156,7 +168,6 @@ impl Builder {
             }
             thread::sleep(ROOM_INTERVAL);
         }
-        Ok(())
     }
 
     /// Tries to empty level 0, because only its sole run can be [parked](super::levels).

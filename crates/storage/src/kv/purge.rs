@@ -225,6 +225,9 @@ impl<'a> Purge<'a> {
         let keyspace = &self.space.keyspace;
         while keyspace.tree.l0_run_count() > MAX_PACED_L0_RUNS && self.store.shared.write_error.get().is_none() {
             let shared = self.store.shared.clone();
+            if !self.priority.is_low() {
+                shared.compactions.record_urgent_wait(keyspace);
+            }
             let space = self.space.clone();
             let task = tokio::task::spawn_blocking(move || {
                 relieve_level_0(&shared.compactor, &space.keyspace, MAX_PACED_L0_RUNS)

@@ -5,6 +5,7 @@
 use super::Txn;
 use crate::kv::Priority;
 use crate::kv::space::Space;
+use atoll_model::Result;
 
 /// The number of a tree's entries that take as long to compact as one new key takes to pass through the memtable.
 /// An ingestion causes only a part of a compaction, which this includes.
@@ -29,6 +30,20 @@ impl Txn {
     /// Sets the priority with which the commit of a bulk load writes its files.
     pub fn set_load_priority(&self, priority: Priority) {
         self.state.lock().writes.load_priority = priority;
+    }
+
+    /// Like [`Txn::build`], for a transaction that no commit or read waits for yet. A large one gives way to short work.
+    ///
+    /// # Errors
+    /// As [`Txn::build`].
+    pub async fn build_ahead(&self) -> Result<()> {
+        if !self.needs_build() {
+            return self.build().await;
+        }
+        let earlier = std::mem::replace(&mut self.state.lock().writes.load_priority, Priority::low());
+        let result = self.build().await;
+        self.set_load_priority(earlier);
+        result
     }
 
     /// Excludes the commit from [`Store::write_count`](crate::Store::write_count), because only a timer has caused it.

@@ -15,8 +15,10 @@ use atoll_model::{Error, ErrorKind, Result, probes};
 use atoll_ports::group::{Fence, Pieces};
 use atoll_ports::task::delay_point;
 use atoll_storage::Txn;
+use atoll_storage::kv::Priority;
 use futures::FutureExt as _;
 use std::ops::RangeBounds;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::oneshot;
@@ -52,9 +54,10 @@ impl Member {
         }
         let (reply, outcome) = oneshot::channel();
         let (running, finished) = oneshot::channel::<()>();
-        let building = run(self.clone(), pieces.clone(), reply);
+        let is_awaited = Arc::new(AtomicBool::new(false));
+        let building = run(self.clone(), pieces.clone(), is_awaited.clone(), reply);
         let task = self.workers.spawn(building.inspect(move |_| drop(running))).abort_on_drop();
-        builds.insert(first_part, Build { pieces, task });
+        builds.insert(first_part, Build { pieces, task, is_awaited });
         drop(builds);
         self.workers.spawn(expire(Arc::downgrade(self), self.progress.subscribe(), first_part, finished));
         Ok(outcome)
@@ -66,6 +69,7 @@ impl Member {
         let first_part = pieces.parts.iter().min()?;
         let build = self.builds.lock().remove(first_part)?;
         let missing = missing_pieces(&build.pieces, pieces)?;
+        build.is_awaited.store(true, Ordering::Relaxed);
         let txn = build.task.result().await.ok()?;
         probes::rare("member: the applier uses a build");
         Some((txn, missing))
@@ -93,8 +97,14 @@ impl Member {
     }
 }
 
-async fn run(member: Arc<Member>, pieces: Pieces, reply: oneshot::Sender<Result<()>>) -> Result<Arc<Txn>> {
+async fn run(
+    member: Arc<Member>,
+    pieces: Pieces,
+    is_awaited: Arc<AtomicBool>,
+    reply: oneshot::Sender<Result<()>>,
+) -> Result<Arc<Txn>> {
     let txn = Arc::new(member.begin());
+    txn.set_load_priority(Priority::low_unless(move || is_awaited.load(Ordering::Relaxed)));
     let mut outcome = member.import_commit(&txn, pieces).await;
     if outcome.is_ok() {
         outcome = txn.build().await;

@@ -35,7 +35,7 @@ use parking_lot::Mutex;
 use std::collections::{BTreeMap, HashSet};
 use std::ops::Bound;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::{Mutex as AsyncMutex, watch};
 
@@ -57,6 +57,8 @@ struct Build {
     pieces: Pieces,
     /// Yields the transaction that has the writes, without a time and a marker.
     task: Task<Result<Arc<Txn>>>,
+    /// Set once the applier waits for the task, which until then gives way to short work.
+    is_awaited: Arc<AtomicBool>,
 }
 
 struct Member {

@@ -66,8 +66,8 @@ impl Leader {
             let followers = self.start_followers(&work);
             Ok::<_, Error>((work, followers))
         };
-        let building = handle.call(branch.physical(log.id, PhysicalRequest::Build));
-        let ((work, followers), _) = try_join(logging, building).await?;
+        let building = handle.call(branch.build_commit(with_locks));
+        let ((work, followers), ()) = try_join(logging, building).await?;
         self.wait_for_followers(followers, follower_timeout(started_at.elapsed(), UNLIMITED)).await?;
         let options = BranchOptions {
             isolation: Isolation::ReadCommitted,
