@@ -17,7 +17,7 @@ impl GlobalTables<'_> {
     pub fn groups(self) -> Result<Vec<SiteId>> {
         let sites = &self.catalog.sites;
         let is_staying = |group: &&Site| {
-            let owner = group.default_for().filter(|node| !self.catalog.cluster_settings.drained_nodes.contains(node));
+            let owner = self.catalog.cluster_settings.staying_owner(group);
             owner.is_some() && sites.storage_sites(group.id).iter().any(|member| sites[member].node() == owner)
         };
         let (staying, retiring): (Vec<&Site>, Vec<&Site>) =

@@ -108,7 +108,7 @@ impl<'a> Placement<'a> {
     /// `NotInPrerequisiteState` if there is no such group, and those of [`Placement::check_locality`].
     pub fn groups_in(self, locality: Option<&Locality>) -> Result<Vec<SiteId>> {
         let has_own_member = |group: &&Site| {
-            let node = group.default_for().filter(|node| !self.catalog.cluster_settings.drained_nodes.contains(node));
+            let node = self.catalog.cluster_settings.staying_owner(group);
             node.is_some()
                 && self
                     .catalog

@@ -43,10 +43,9 @@ impl<'a> Placement<'a> {
         self.catalog.allocations.get(&root_id(self.catalog, table)).map_or(Survival::Zone, |own| own.survive)
     }
 
-    /// Returns the regions that take new rows: those with a node that is not drained.
+    /// Returns the regions that take new rows: those that are not closed, and have a node that is not drained.
     pub fn open_regions(self) -> BTreeSet<&'a str> {
-        let drained = &self.catalog.cluster_settings.drained_nodes;
-        let is_open = |group: &&Site| group.default_for().is_some_and(|owner| !drained.contains(&owner));
+        let is_open = |group: &&Site| self.catalog.cluster_settings.staying_owner(group).is_some();
         self.catalog.sites.regional_groups().filter(is_open).filter_map(Site::region).collect()
     }
 

@@ -19,7 +19,6 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
-use tokio::sync::RwLock;
 use tokio::time::{Instant, sleep};
 
 /// Minimum interval between two searches for a fragment to move.
@@ -92,6 +91,9 @@ impl Healer {
             && let Ok(_exclusive) = allocator.statements.try_write()
         {
             self.last_search = Some(Instant::now());
+            if !catalog.cluster_settings().closed_regions.is_empty() {
+                return super::regions::reopen_all(node).await.map(|()| Duration::ZERO);
+            }
             self.attempts.retain(|_, time| time.elapsed() < MOVE_RETRY_DELAY);
             // Member changes that have failed will be retried, so no move for balance may get ahead of them.
             let running = snapshots.running_changes()
@@ -223,7 +225,7 @@ impl Allocator {
     /// Creates the allocator. In a cluster, its background task runs whenever this node is the coordinator.
     pub(crate) fn start(node: Arc<NodeContext>, replicas: Arc<ReplicaManager>, splits: Arc<SplitManager>) -> Arc<Self> {
         let outages = Mutex::default();
-        let statements = RwLock::default();
+        let statements = Arc::default();
         let allocator = Arc::new(Allocator { node, replicas, splits, started_at: Instant::now(), outages, statements });
         if allocator.node.role.term.is_some() {
             let watched = Arc::downgrade(&allocator);

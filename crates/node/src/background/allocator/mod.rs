@@ -58,7 +58,7 @@ pub(crate) struct Allocator {
     started_at: Instant,
     outages: Mutex<Outages>,
     /// Shared by the statements that rebalance. The background task starts a move only with exclusive access.
-    statements: RwLock<()>,
+    statements: Arc<RwLock<()>>,
 }
 
 impl Allocator {

@@ -18,6 +18,7 @@ use atoll_ports::task;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::OwnedRwLockReadGuard;
 use tokio::time::{Instant, sleep};
 
 /// Timeout for a rebalance that is forwarded to the coordinator.
@@ -32,7 +33,9 @@ pub(crate) async fn rebalance(allocator: &Arc<Allocator>, request: RebalanceRequ
     let Some(epoch) = role.term.as_ref().and(role.coordinator_epoch()) else {
         return forward(&allocator.node, request).await;
     };
-    let mut task = Rebalance { allocator: allocator.clone(), epoch, request, lost: None, closed_region: None };
+    let _running = allocator.statements.clone().read_owned().await;
+    let mut task =
+        Rebalance { allocator: allocator.clone(), epoch, request, lost: None, closed_region: None, _running };
     let prepared = Box::pin(task.prepare()).await;
     if prepared.is_err() {
         return task.forward_if_deposed(prepared).await;
@@ -84,8 +87,10 @@ struct Rebalance {
     request: RebalanceRequest,
     /// The drained node, if it is down and its replicas are marked stale.
     lost: Option<NodeId>,
-    /// The region whose groups end with the drained node, and its nodes that count as drained only until then.
-    closed_region: Option<(String, Vec<NodeId>)>,
+    /// The region whose groups end with the drained node.
+    closed_region: Option<String>,
+    /// Keeps the background task from starting moves, and from opening that region again.
+    _running: OwnedRwLockReadGuard<()>,
 }
 
 impl Rebalance {
@@ -104,9 +109,8 @@ impl Rebalance {
         let closing = regions::closing_region(&catalog, &topology, leaving);
         evacuate::check_spare_nodes(&self.allocator, leaving, closing).await?;
         if let Some(region) = closing {
-            Box::pin(regions::close(node, &topology, region)).await?;
-            let stays = |other: &NodeId| *other != leaving && topology.region_of(*other) == Some(region);
-            self.closed_region = Some((region.to_owned(), topology.eligible_nodes().filter(stays).collect()));
+            Box::pin(regions::close(node, &topology, region, leaving)).await?;
+            self.closed_region = Some(region.to_owned());
         }
         // A node that was only suspected is treated like one that fails during the statement.
         if is_lost && !was_suspected {
@@ -137,12 +141,9 @@ impl Rebalance {
 
     async fn run(&mut self) -> Result<()> {
         let allocator = self.allocator.clone();
-        let _shared = allocator.statements.read().await;
         let Some(leaving) = self.request.drained_node else { return self.balance().await };
-        if let Some((region, staying)) = &self.closed_region {
-            let outcome = Box::pin(regions::drop_groups(&allocator.node, self.epoch, region)).await;
-            update_drained_nodes(&allocator.node, |nodes| nodes.retain(|node| !staying.contains(node))).await?;
-            outcome?;
+        if let Some(region) = &self.closed_region {
+            Box::pin(regions::drop_groups(&allocator.node, self.epoch, region)).await?;
         }
         self.drain_fragments(leaving).await?;
         update_drained_nodes(&allocator.node, |nodes| nodes.extend([leaving])).await?;

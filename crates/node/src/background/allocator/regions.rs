@@ -1,6 +1,9 @@
 //! Gives the tables with a region column their fragments in a new region, and removes a region with its last node.
 //!
-//! Invariant: the fragments of a region are dropped only if they are empty under the exclusive locks of their tables.
+//! Invariants:
+//! - The fragments of a region are dropped only if they are empty under the exclusive locks of their tables.
+//! - A region stays closed only while a statement runs, and closing it drains no node that can store replicas.
+//!   Test: `failed_removal_leaves_the_rest_of_the_region_in_service`.
 
 use super::move_plan::Trigger;
 use super::topology::Topology;
@@ -9,7 +12,7 @@ use crate::shared::context::NodeContext;
 use crate::shared::serving::maintenance_options;
 use crate::transaction::Txn;
 use atoll_model::{
-    Catalog, CatalogCommand, Error, ErrorKind, Fragment, LayoutStep, Locality, NodeId, Result, Site, Table, Tag,
+    Catalog, CatalogCommand, Error, ErrorKind, Fragment, LayoutStep, Locality, NodeId, Result, Site, Table, Tag, probes,
 };
 use atoll_ports::cluster::{CatalogAccess as _, CommitControl as _, SchemaChanges as _, TableLock, TableLocks as _};
 use atoll_ports::site::BranchOptions;
@@ -72,11 +75,12 @@ pub(super) fn closing_region<'t>(catalog: &Catalog, topology: &'t Topology, leav
     (is_stuck || others.all(|node| topology.region_of(node) != Some(region))).then_some(region)
 }
 
-/// Drops the empty fragments of a region, and records its nodes as drained, so that it takes no new rows.
+/// Drops the empty fragments of a region, and closes it to new rows. Records `leaving` and the region's other
+/// unavailable nodes as drained.
 ///
 /// # Errors
 /// `DependentObjects` if the region has rows, or a table or partition belongs to it.
-pub(super) async fn close(node: &Arc<NodeContext>, topology: &Topology, region: &str) -> Result<()> {
+pub(super) async fn close(node: &Arc<NodeContext>, topology: &Topology, region: &str, leaving: NodeId) -> Result<()> {
     let txn = Txn::begin(node, BranchOptions { lock_timeout: REMOVAL_TIMEOUT, ..BranchOptions::default() });
     txn.lock_definitions(&[]).await?;
     let catalog = txn.catalog();
@@ -101,7 +105,9 @@ pub(super) async fn close(node: &Arc<NodeContext>, topology: &Topology, region: 
         txn.apply(CatalogCommand::Layout { table: table.name.clone(), step }).await?;
     }
     let mut settings = catalog.cluster_settings().clone();
-    settings.drained_nodes.extend(topology.nodes.keys().filter(|node| topology.region_of(**node) == Some(region)));
+    let in_region = topology.nodes.keys().copied().filter(|node| topology.region_of(*node) == Some(region));
+    settings.drained_nodes.extend(in_region.filter(|node| *node == leaving || !topology.is_eligible(*node)));
+    settings.closed_regions.insert(region.to_owned());
     txn.apply(CatalogCommand::SetClusterSettings(settings)).await?;
     txn.commit().await.map(drop)
 }
@@ -142,7 +148,8 @@ fn in_use_error(region: &str, detail: String) -> Error {
         .detail(detail)
 }
 
-/// Drops the groups of a closed region, once the global tables have given up their copies there.
+/// Drops the groups of a closed region, once the global tables have given up their copies there. Its remaining nodes then
+/// get new ones.
 pub(super) async fn drop_groups(node: &Arc<NodeContext>, epoch: u64, region: &str) -> Result<()> {
     let mut last_progress = Instant::now();
     loop {
@@ -159,7 +166,21 @@ pub(super) async fn drop_groups(node: &Arc<NodeContext>, epoch: u64, region: &st
         sleep(POLL_INTERVAL).await;
     }
     change_catalog(node, Trigger::Statement, |catalog| {
-        Ok(groups_of(catalog, region).map(|group| CatalogCommand::DropSite { name: group.name.clone() }).collect())
+        let drops = groups_of(catalog, region).map(|group| CatalogCommand::DropSite { name: group.name.clone() });
+        let mut settings = catalog.cluster_settings().clone();
+        settings.closed_regions.remove(region);
+        Ok(drops.chain([CatalogCommand::SetClusterSettings(settings)]).collect())
+    })
+    .await
+}
+
+/// Opens the regions that failed or interrupted statements have left closed. No statement may be running.
+pub(super) async fn reopen_all(node: &Arc<NodeContext>) -> Result<()> {
+    probes::rare("removal: a region was left closed");
+    change_catalog(node, Trigger::Automatic, |catalog| {
+        let mut settings = catalog.cluster_settings().clone();
+        settings.closed_regions.clear();
+        Ok(vec![CatalogCommand::SetClusterSettings(settings)])
     })
     .await
 }

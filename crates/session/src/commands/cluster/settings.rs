@@ -36,8 +36,8 @@ pub(super) async fn change(
             setting.set(&mut settings, value.unwrap_or(&initial))?;
         }
         None => {
-            let ClusterSettings { drained_nodes, row_id_offset, .. } = settings;
-            settings = ClusterSettings { drained_nodes, row_id_offset, ..ClusterSettings::NEW_CLUSTER };
+            let ClusterSettings { drained_nodes, closed_regions, row_id_offset, .. } = settings;
+            settings = ClusterSettings { drained_nodes, closed_regions, row_id_offset, ..ClusterSettings::NEW_CLUSTER };
         }
     }
     if let Some(region) = &settings.primary_region

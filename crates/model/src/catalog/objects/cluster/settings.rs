@@ -4,7 +4,7 @@
 //! `ALTER CLUSTER` turns that on.
 
 use super::repository::{parse_duration, parse_size};
-use crate::{Error, ErrorKind, GroupOptions, NodeId, Result, is_region_name};
+use crate::{Error, ErrorKind, GroupOptions, NodeId, Result, Site, is_region_name};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
@@ -108,6 +108,9 @@ pub struct ClusterSettings {
     /// The region of the coordinator and of the default groups' leaders, while it has running nodes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub primary_region: Option<String>,
+    /// The regions whose groups `REMOVE NODE` is about to drop. They take no new rows or copies meanwhile.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub closed_regions: BTreeSet<String>,
     /// The number that is added to new hidden keys. A promotion raises it above the keys of the former primary.
     #[serde(skip_serializing_if = "is_unset_offset")]
     pub row_id_offset: i64,
@@ -148,6 +151,7 @@ impl ClusterSettings {
         split_threshold: Some(8 << 30),
         copy_rate_limit: Some(64 << 20),
         primary_region: None,
+        closed_regions: BTreeSet::new(),
         row_id_offset: 0,
     };
 
@@ -163,6 +167,12 @@ impl ClusterSettings {
                 row_id_offset: self.row_id_offset,
                 ..ClusterSettings::default()
             }
+    }
+
+    /// Returns the node of a default group, unless that node is drained or the group's region is closed.
+    pub(crate) fn staying_owner(&self, group: &Site) -> Option<NodeId> {
+        let is_closed = group.region().is_some_and(|region| self.closed_regions.contains(region));
+        group.default_for().filter(|owner| !is_closed && !self.drained_nodes.contains(owner))
     }
 
     /// Returns the size above which a table spreads, if that many nodes receive new fragments.
@@ -194,6 +204,7 @@ impl ClusterSettings {
         !is_unset_split_threshold(&self.split_threshold)
             || !is_unset_copy_limit(&self.copy_rate_limit)
             || self.primary_region.is_some()
+            || !self.closed_regions.is_empty()
             || !is_unset_offset(&self.row_id_offset)
     }
 }

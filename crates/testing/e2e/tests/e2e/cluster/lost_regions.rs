@@ -59,3 +59,29 @@ fn dead_region_is_removed_only_after_its_loss_is_accepted() -> TestResult {
     assert_eq!(verify_findings(client, "VERIFY"), [""; 0]);
     Ok(())
 }
+
+#[test]
+fn failed_removal_leaves_the_rest_of_the_region_in_service() -> TestResult {
+    let (mut cluster, mut client) = start(&["a", "b", "c", "c"]);
+    let client = &mut client;
+    run(client, "CREATE TABLE pinned (id int PRIMARY KEY) WITH (sites = 'node4')");
+    run(client, "CREATE TABLE products (id int PRIMARY KEY) WITH (replication = 'global')");
+    run(client, "INSERT INTO products VALUES (1)");
+    cluster.kill(4);
+    wait_until(&cluster, "SELECT state = 'down' FROM atoll.nodes WHERE node = 4")?;
+
+    // The region's groups have lost their majority, so the statement closes it before it finds the table.
+    cluster.eventually("the removal is refused", |client| {
+        Ok(client.query("REMOVE NODE 4").is_err_and(|error| error.to_string().contains("has the only replica")))
+    })?;
+    let drained = "SELECT value FROM atoll.cluster_settings WHERE name = 'drained_nodes'";
+    assert_eq!(rows(client, drained), ["4"]);
+
+    retry(&cluster, "DROP TABLE pinned")?;
+    retry(&cluster, "REMOVE NODE 4")?;
+    assert_eq!(rows(client, drained), [""]);
+    retry(&cluster, "CREATE TABLE whole (id int PRIMARY KEY) WITH (region = 'c')")?;
+    retry(&cluster, "INSERT INTO whole SELECT id FROM products ON CONFLICT DO NOTHING")?;
+    assert_eq!(rows(client, "SELECT id FROM whole"), ["1"]);
+    Ok(())
+}
