@@ -12,7 +12,7 @@ pub use parent_changes::{ParentChange, ParentChanges, ParentChangesCodec, Postpo
 pub use private::PrivateObjects;
 pub use rules::{DeferredTrigger, DueTriggers, RowRules, TriggerEventCodec};
 pub use services::{AdvisoryLocks, Cluster, ClusterViews, Maintenance, SequenceAllocator, SiteInfo};
-pub use snapshot::{SnapshotAt, SnapshotId, SnapshotIds};
+pub use snapshot::{SavedSnapshot, SnapshotAt, SnapshotId, SnapshotIds};
 pub use transaction::{
     CatalogAccess, CommitControl, CopiedRows, DeferredConstraints, FoundRow, FragmentKeys, FragmentRef,
     FragmentVersion, KeyLock, LocalReplicas, OnConflict, OnlyStatement, Publishing, ReadPlacement, ReadTracking,

@@ -31,6 +31,8 @@ pub(crate) struct Snapshot {
     pub(crate) origin: Origin,
     /// The tables of `later_catalog` that have new replicas since, with the layouts that they had.
     pub(crate) earlier_tables: BTreeMap<RelationId, Arc<Table>>,
+    /// The committed catalog of the statement that has saved the snapshot. Its routines may load newer ones.
+    pub(crate) statement_catalog: Option<Arc<IndexedCatalog>>,
 }
 
 /// Where a snapshot comes from.
@@ -55,7 +57,14 @@ impl Snapshot {
         last_incarnation: u32,
         origin: Origin,
     ) -> Self {
-        Snapshot { at, later_catalog, last_incarnation, origin, earlier_tables: BTreeMap::new() }
+        Snapshot {
+            at,
+            later_catalog,
+            last_incarnation,
+            origin,
+            earlier_tables: BTreeMap::new(),
+            statement_catalog: None,
+        }
     }
 
     /// Returns true if `table` is one of [`Snapshot::earlier_tables`].

@@ -24,7 +24,8 @@ use atoll_model::{CommitTime, Error, ErrorKind, Result};
 pub(crate) use start::start_of_timestamps;
 pub(crate) use take::{take, take_at};
 
-fn are_available(node: &NodeContext) -> bool {
+/// Returns true if commits have timestamps.
+pub(crate) fn are_available(node: &NodeContext) -> bool {
     node.role.minority.is_none()
 }
 

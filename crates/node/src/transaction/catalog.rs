@@ -4,6 +4,7 @@
 
 use super::lock_set::LockSet;
 use super::pending_catalog::CatalogOverlay;
+use super::snapshot_catalog::SnapshotCatalog;
 use super::snapshot_state::SnapshotState;
 use super::truncation::{has_independent_partitions, has_only_truncated};
 use crate::concurrency::snapshot_registry::{Origin, Snapshot, TablePart};
@@ -288,6 +289,7 @@ impl CatalogView<'_> {
         let snapshot = self.snapshot_state.current();
         if let Some(snapshot) = &snapshot {
             self.check_history(snapshot, table, site)?;
+            self.check_saved(snapshot, table)?;
             if snapshot.is_earlier(table) {
                 return Ok(());
             }
@@ -307,6 +309,15 @@ impl CatalogView<'_> {
             return Err(self.stale_read_error(definition_changed_error(table)));
         }
         self.check_route(&catalog, table, fragment_index, |current| !current.is_lost && current.reads.contains(&site))
+    }
+
+    /// Checks that a saved snapshot has the rows of a table that a STABLE function has bound with a newer catalog.
+    fn check_saved(&self, snapshot: &Snapshot, table: &Arc<Table>) -> Result<()> {
+        let Some(earlier) = &snapshot.statement_catalog else { return Ok(()) };
+        if earlier.tables().get(&table.id).is_some_and(|old| Arc::ptr_eq(old, table) || old == table) {
+            return Ok(());
+        }
+        SnapshotCatalog(earlier.clone()).check_readable(&self.committed(), table.id)
     }
 
     /// Returns true if a replica still has the rows of the transaction's timestamp after a move or a split.
@@ -356,11 +367,13 @@ impl CatalogView<'_> {
 
     /// Returns false if an index is newer than the snapshot.
     pub(super) fn can_use_index(&self, table: RelationId, index: IndexId) -> bool {
-        let earlier = self.snapshot_state.catalog.get();
+        let snapshot = self.snapshot_state.current();
+        let of_saved = snapshot.as_ref().and_then(|snapshot| snapshot.statement_catalog.clone()).map(SnapshotCatalog);
+        let earlier = self.snapshot_state.catalog.get().or(of_saved.as_ref());
         if earlier.is_some_and(|earlier| !earlier.has_entries_of(&self.committed(), table, index)) {
             return false;
         }
-        let past = self.snapshot_state.current().filter(|snapshot| matches!(snapshot.origin, Origin::Past(_)));
+        let past = snapshot.filter(|snapshot| matches!(snapshot.origin, Origin::Past(_)));
         past.is_none_or(|snapshot| {
             let committed = snapshot.later_catalog.tables().get(&table).and_then(|table| table.index(index));
             committed.is_some_and(|index| !index.invalid) && !snapshot.predates(table, TablePart::Indexes)
@@ -370,8 +383,12 @@ impl CatalogView<'_> {
     /// See [`atoll_ports::cluster::CatalogAccess::global_index`].
     pub(super) fn readable_entries(&self, table: &Arc<Table>, index: Option<IndexId>) -> Option<EntryTable> {
         let entries = self.definitions().global_indexes().complete_entry_table(table, index)?;
-        let may_predate_catalog = self.snapshot_state.catalog.get().is_some()
-            || self.snapshot_state.current().is_some_and(|snapshot| snapshot.is_adopted());
+        let may_lack_entries = |snapshot: Arc<Snapshot>| {
+            let earlier = snapshot.statement_catalog.as_ref();
+            snapshot.is_adopted() || earlier.is_some_and(|earlier| !earlier.global_indexes().has_same_state(&entries))
+        };
+        let may_predate_catalog =
+            self.snapshot_state.catalog.get().is_some() || self.snapshot_state.current().is_some_and(may_lack_entries);
         (!may_predate_catalog && self.latest().global_indexes().has_same_state(&entries)).then_some(entries)
     }
 

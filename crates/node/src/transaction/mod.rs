@@ -6,7 +6,8 @@
 //! | responsibility | modules |
 //! |---|---|
 //! | catalog, locks and branches | `catalog`, `pending_catalog`, `locks`, `writer_drain`, `row_locks`, `branches`, `statement` |
-//! | reads | `timestamp`, `snapshots`, `reader`, `local_replicas`, `read_locks`, `views`, `calls`, `usage` |
+//! | reads | `reader`, `local_replicas`, `read_locks`, `views`, `calls`, `usage` |
+//! | snapshots | `timestamp`, `snapshots`, `saved_snapshot` |
 //! | reads that lock | `single_row_lock` |
 //! | writes | `entrance`, `write`, `placement`, `entry_lookups`, `phase`, `constraints`, `leaderless` |
 //! | locks of partitions | `partition_locks`, `truncation` |
@@ -21,7 +22,8 @@
 //! - The commit point is a single durable write, which also covers any catalog change. It is either the one-phase
 //!   commit of the only participant with changes, or the decision record of two-phase commit.
 //! - The transaction's catalog is never newer than its snapshot, so every index that it sees has all the entries that
-//!   the snapshot needs. Only AS OF SYSTEM TIME and DDL can have a newer catalog, and then check each table and index.
+//!   the snapshot needs. Only AS OF SYSTEM TIME, DDL and a restored snapshot can have a newer catalog, and then check
+//!   each table and index.
 
 mod branches;
 mod call_commit;
@@ -65,6 +67,7 @@ mod reader;
 mod region_commit;
 mod regional_lookups;
 mod row_locks;
+mod saved_snapshot;
 mod savepoints;
 mod schema;
 mod single_row_lock;

@@ -1,6 +1,6 @@
 //! A transaction's snapshots and its read timestamp. The handlers in `snapshots` and `timestamp` choose them.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 
 use atoll_model::{CatalogVersion, CommitTime, SiteId, costly_invariant};
 use atoll_ports::cluster::SnapshotIds;
@@ -25,6 +25,8 @@ pub(super) struct ReadTimestamp {
     pub(super) is_pinned: bool,
     /// The oldest catalog whose replicas the snapshot reads, if it has earlier layouts.
     pub(super) layout_version: Option<CatalogVersion>,
+    /// The oldest snapshot that a statement has saved.
+    saved: Weak<Snapshot>,
     /// The last snapshot whose IDs were requested.
     pub(super) described: Option<(CommitTime, Arc<SnapshotIds>)>,
 }
@@ -36,6 +38,22 @@ impl ReadTimestamp {
         let oldest = *self.oldest.get_or_insert(current.at);
         costly_invariant!(oldest <= current.at, "the snapshot at {} does not precede that at {oldest}", current.at);
         current
+    }
+
+    /// Makes a saved snapshot the current one, and keeps what it reads.
+    pub(super) fn hold(&mut self, snapshot: &Arc<Snapshot>) {
+        self.current = Some(snapshot.clone());
+        self.oldest.get_or_insert(snapshot.at);
+        // Statements nest, so an earlier one that still runs outlasts this one.
+        if self.saved.strong_count() == 0 {
+            self.saved = Arc::downgrade(snapshot);
+        }
+    }
+
+    /// Returns the oldest catalog whose replicas a snapshot reads, if that may precede the transaction's own.
+    pub(super) fn earlier_catalog_version(&self) -> Option<CatalogVersion> {
+        let saved = self.saved.upgrade().and_then(|saved| Some(saved.statement_catalog.as_ref()?.version()));
+        self.layout_version.or(saved)
     }
 
     /// Returns true if the snapshot cannot be replaced, even if no branch has used it.
@@ -117,7 +135,7 @@ impl SnapshotState {
         self.recent.if_used(Option::take);
     }
 
-    /// Discards a timestamp at which nothing has been read.
+    /// Discards a timestamp at which nothing more will be read.
     pub(super) fn discard_timestamp(&self) {
         self.timestamp.lock().current = None;
     }

@@ -53,6 +53,8 @@ impl Statements<'_> {
             self.leaderless_state.lock().begin_statement();
             if needs_consistent_reads {
                 self.snapshot_state.renew(coordinator.ledger_time());
+            } else {
+                self.snapshot_state.discard_timestamp();
             }
             self.catalog_state.lock().refresh(&latest)?;
             self.branch_set.begin_statement();

@@ -3,8 +3,10 @@
 //! Invariant: an identifier contains no timestamp, so a client cannot name a snapshot that was never taken.
 
 use atoll_model::{Error, ErrorKind, Result};
+use std::any::Any;
 use std::fmt;
 use std::str::FromStr;
+use std::sync::Arc;
 
 /// A snapshot in terms of transaction IDs. It sees the commit of every ID below `end` that is not in `hidden`.
 #[derive(Debug)]
@@ -14,6 +16,9 @@ pub struct SnapshotIds {
     /// The lower IDs that were running at the time of the snapshot, or began after it, in order.
     pub hidden: Vec<u64>,
 }
+
+/// A statement's snapshot, which only its transaction can interpret. Its rows are kept for as long as it exists.
+pub struct SavedSnapshot(pub Arc<dyn Any + Send + Sync>);
 
 /// The source of a transaction's snapshot.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

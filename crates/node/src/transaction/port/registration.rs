@@ -61,7 +61,7 @@ impl ActiveTransaction for Txn {
         let exported = self.snapshot_state.timestamp.lock().exports.first().map(|first| first.catalog.version());
         let of_snapshot = self.snapshot_state.catalog.get().map(|earlier| earlier.0.version());
         let own = exported.or(of_snapshot).unwrap_or_else(|| self.catalog_state.lock().committed_version());
-        self.snapshot_state.timestamp.lock().layout_version.map_or(own, |earlier| earlier.min(own))
+        self.snapshot_state.timestamp.lock().earlier_catalog_version().map_or(own, |earlier| earlier.min(own))
     }
 
     fn oldest_snapshot(&self) -> Option<CommitTime> {

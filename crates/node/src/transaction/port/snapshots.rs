@@ -1,9 +1,9 @@
 //! Implements [`SnapshotControl`]: the choice of the snapshot that a transaction's statements read.
 
-use crate::transaction::{Txn, id_order, timestamp};
+use crate::transaction::{Txn, id_order, saved_snapshot, timestamp};
 use atoll_macros::dyn_async;
 use atoll_model::{DatabaseId, Result, SiteId};
-use atoll_ports::cluster::{SnapshotAt, SnapshotControl, SnapshotId, SnapshotIds};
+use atoll_ports::cluster::{SavedSnapshot, SnapshotAt, SnapshotControl, SnapshotId, SnapshotIds};
 use atoll_ports::site::Isolation;
 use std::sync::Arc;
 
@@ -11,6 +11,14 @@ use std::sync::Arc;
 impl SnapshotControl for Txn {
     async fn begin_statement(&self) -> Result<()> {
         self.statements().begin().await
+    }
+
+    async fn save_snapshot(&self, sites: &[SiteId]) -> Result<Option<SavedSnapshot>> {
+        saved_snapshot::save(self, sites).await
+    }
+
+    fn restore_snapshot(&self, saved: &SavedSnapshot) {
+        saved_snapshot::restore(self, saved);
     }
 
     async fn fix_snapshot(&self) -> Result<()> {

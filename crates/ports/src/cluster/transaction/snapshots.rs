@@ -1,6 +1,6 @@
 //! The choice of the snapshot that a transaction's statements read.
 
-use crate::cluster::{SnapshotAt, SnapshotId, SnapshotIds};
+use crate::cluster::{SavedSnapshot, SnapshotAt, SnapshotId, SnapshotIds};
 use atoll_macros::dyn_async;
 use atoll_model::{DatabaseId, Result, SiteId};
 use std::sync::Arc;
@@ -13,6 +13,16 @@ pub trait SnapshotControl: Send + Sync {
     /// # Errors
     /// `SiteUnavailable`.
     async fn begin_statement(&self) -> Result<()>;
+
+    /// Takes and returns the snapshot of a `ReadCommitted` statement that has yet to read `sites`. Returns `None` at
+    /// other levels, or if one of them cannot be read at an earlier time.
+    ///
+    /// # Errors
+    /// `SiteUnavailable`.
+    async fn save_snapshot(&self, sites: &[SiteId]) -> Result<Option<SavedSnapshot>>;
+
+    /// Returns to a saved snapshot until the next statement begins. Reads still see all of the transaction's writes.
+    fn restore_snapshot(&self, saved: &SavedSnapshot);
 
     /// Above `ReadCommitted`, takes the transaction's snapshot and the latest catalog, unless it has a snapshot.
     ///

@@ -40,8 +40,8 @@ pub(crate) struct Summary {
     pub changes_scanned_rows: bool,
     /// True if a scan may start after the statement has called a routine.
     pub may_scan_again: bool,
-    /// True if a scan may start after a change has read its input and locked its rows.
-    pub may_scan_after_locking: bool,
+    /// True if a scan may start after a change has locked its rows or fired its first row trigger.
+    pub may_scan_after_input: bool,
     /// True if a view's check option applies to updated rows. It must not reject a row that is computed from an
     /// outdated version.
     checks_updates_of_view: bool,
@@ -69,7 +69,7 @@ impl Summary {
             has_early_triggers: false,
             changes_scanned_rows: false,
             may_scan_again: false,
-            may_scan_after_locking: false,
+            may_scan_after_input: false,
             checks_updates_of_view: false,
             needs_row_rules: false,
             updates_referenced_key: false,
@@ -78,7 +78,7 @@ impl Summary {
         root.operators().into_iter().for_each(|operator| summary.add_operator(operator));
         summary.may_scan_again &= !summary.scanned.is_empty();
         summary.may_scan_again |= summary.calls_stable_routines;
-        summary.may_scan_after_locking = summary.changes_scanned_rows
+        summary.may_scan_after_input = !summary.rules.targets.is_empty()
             && (summary.calls_stable_routines || summary.describes_snapshot || scans_outside_input(root));
         let changed: BTreeSet<RelationId> = summary.rules.targets.iter().map(|(id, ..)| *id).collect();
         summary.postpones_foreign_keys = changed.len() > 1
@@ -104,6 +104,11 @@ impl Summary {
 
     pub fn needs_frame(&self) -> bool {
         self.locks_ahead() || self.needs_row_rules || self.postpones_foreign_keys
+    }
+
+    /// Returns true if the statement may need its snapshot again after a routine or a trigger has taken a newer one.
+    pub fn outlasts_routines(&self) -> bool {
+        self.may_scan_again && (self.calls_volatile_routines || (self.has_early_triggers && self.may_scan_after_input))
     }
 
     /// Returns true if a change locks all its rows before it computes the first.
@@ -202,16 +207,31 @@ impl Summary {
     }
 }
 
-/// Returns true if the input of the first update or delete does not have all scans of a statement.
+/// Returns true if a statement has a scan other than those that its first change finishes before any row trigger.
 fn scans_outside_input(root: &Relation) -> bool {
-    let count_scans = |relation: &Relation| {
-        relation.operators().iter().filter(|operator| matches!(operator, Relation::Scan(_))).count()
-    };
     let in_input = root.operators().into_iter().find_map(|operator| match operator {
         Relation::Modify(input, modify) if modify.old_row.is_some() => Some(count_scans(input)),
+        Relation::Modify(input, modify) if matches!(**input, Relation::Unit) => Some(count_scans_of_new_row(modify)),
         _ => None,
     });
     count_scans(root) > in_input.unwrap_or(0)
+}
+
+fn count_scans(relation: &Relation) -> usize {
+    relation.operators().iter().filter(|operator| matches!(operator, Relation::Scan(_))).count()
+}
+
+fn count_scans_of_new_row(modify: &Modify) -> usize {
+    let [(_, Action::Insert(values, _))] = modify.actions.as_slice() else { return 0 };
+    let mut count = 0;
+    for value in values {
+        value.walk(&mut |expr| {
+            if let ExprKind::Subquery(subquery) = &expr.kind {
+                count += count_scans(&subquery.relation);
+            }
+        });
+    }
+    count
 }
 
 /// Returns true if a foreign key references a column, given by its index among the table's visible columns.

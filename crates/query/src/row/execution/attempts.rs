@@ -125,6 +125,9 @@ async fn repeat(
         let uses_batches = route.program.uses_batches;
         let mut may_have_had_effects = false;
         let attempt = async {
+            if plan.summary.outlasts_routines() && cx.txn.options().isolation == Isolation::ReadCommitted {
+                Box::pin(backend.keep_snapshot()).await?;
+            }
             backend.watch = Watch::new(plan, &route.program, parameters, None);
             if uses_batches {
                 backend.set_parts(Box::pin(Parts::prepare(plan, &route.program, cx, parameters)).await?);
@@ -188,7 +191,7 @@ async fn repeat(
         let mut keeps_snapshot = matched_rows.is_none()
             && backend.latest_versions.as_ref().is_none_or(|known| known.lack_tables_of(&backend.stale_changes))
             && cx.nesting.writes() == writes
-            && recheck::may_keep_snapshot(plan, &*cx.txn)
+            && recheck::may_keep_snapshot(plan, &*cx.txn, backend.has_saved_snapshot())
             && (!uses_batches
                 || backend.must_converge
                 || (!is_overrun && recheck::has_small_tables(plan, &*cx.cluster, &*cx.txn)));

@@ -165,6 +165,15 @@ impl<'a> TransactionBackend<'a> {
         self.parts = Some(parts);
     }
 
+    /// See [`Frame::keep_snapshot`].
+    pub(crate) async fn keep_snapshot(&mut self) -> Result<()> {
+        self.frame().keep_snapshot(self.plan).await
+    }
+
+    pub(crate) fn has_saved_snapshot(&self) -> bool {
+        self.frame.as_ref().is_some_and(|frame| frame.has_saved_snapshot())
+    }
+
     /// Returns true if this attempt has found its snapshot stale after locking many rows.
     pub(crate) fn has_locked_many_rows(&self) -> bool {
         self.lock_count + self.stale_changes.iter().map(TableChanges::changed_rows).sum::<usize>() >= LARGE_ROWS
@@ -212,6 +221,17 @@ impl<'a> TransactionBackend<'a> {
         let changes = &mut self.changes;
         let _suspension = frame.as_ref().map(|frame| frame.suspend(changes));
         self.cx.nesting.write_postponed().await
+    }
+
+    /// Prepares for a function of the session, which may have an effect or wait for another transaction.
+    async fn prepare_for(&mut self, function: &Function) -> Result<()> {
+        if !self.plan.has_effects || function.volatility != Volatility::Volatile {
+            return Ok(());
+        }
+        if let Some(frame) = self.frame.as_ref().filter(|frame| frame.has_saved_snapshot()) {
+            frame.release_snapshot();
+        }
+        self.write_postponed().await
     }
 
     /// Returns the frame if nested statements can run while scans are open.
@@ -647,7 +667,7 @@ impl ChangeTargets for TransactionBackend<'_> {
         };
         let Some(mut stale) = stale else {
             // Triggers and routines must see the commits of the locks' previous holders.
-            if !self.plan.summary.may_scan_after_locking {
+            if !self.plan.summary.may_scan_after_input {
                 frame.release_snapshot();
             }
             return Ok(());
@@ -664,6 +684,10 @@ impl Triggers for TransactionBackend<'_> {
     async fn before_row(&mut self, event: RowEvent<'_>) -> Result<Option<Vec<Datum>>> {
         let frame = self.frame();
         let rules = self.plan.summary.rules.table(RelationId(event.table.oid))?;
+        // The trigger must see the commit for which ON CONFLICT has waited.
+        if !self.plan.summary.may_scan_after_input {
+            frame.release_snapshot();
+        }
         let _suspension = frame.suspend(&mut self.changes);
         rules.fire_before_row(self.cx, event).await
     }
@@ -732,9 +756,7 @@ impl Calls for TransactionBackend<'_> {
         arguments: &[Datum],
         is_implicit: bool,
     ) -> Result<Datum> {
-        if self.plan.has_effects && function.volatility == Volatility::Volatile {
-            self.write_postponed().await?;
-        }
+        self.prepare_for(function).await?;
         if let Some(next_values) = &mut self.next_values
             && let ("nextval", [sequence]) = (function.name, arguments)
             && let Some(value) = next_values.next(sequence, &self.plan.catalog, &*self.cx.session).await?
@@ -753,9 +775,7 @@ impl Calls for TransactionBackend<'_> {
         arguments: &[Datum],
         is_implicit: bool,
     ) -> Result<functions::Rows> {
-        if self.plan.has_effects && function.volatility == Volatility::Volatile {
-            self.write_postponed().await?;
-        }
+        self.prepare_for(function).await?;
         let settings = self.plan.settings_at(self.cx.session.transaction_start());
         let cx =
             CallContext { session: self.cx.session_for(is_implicit), ..self.cx.call_context(self.plan, &settings) };

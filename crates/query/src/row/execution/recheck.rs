@@ -192,15 +192,15 @@ pub(super) fn keeps_keys(table: &Table, missed: Option<&MissedTables>) -> bool {
 
 /// Returns true if a statement may make another attempt on its snapshot. A routine or a function of the session could
 /// have renewed that, and an external database need not keep it. A trigger needs a newer one, which later scans would
-/// then share.
-pub(crate) fn may_keep_snapshot(plan: &RowPlan, txn: &dyn TransactionSettings) -> bool {
+/// share unless the snapshot `is_saved`.
+pub(crate) fn may_keep_snapshot(plan: &RowPlan, txn: &dyn TransactionSettings, is_saved: bool) -> bool {
     let may_renew = |call: &algebra::FunctionCall| {
         call.code.is_none() && call.function.volatility == Volatility::Volatile && call.function.name != "nextval"
     };
     plan.summary.changes_scanned_rows
         && txn.options().isolation == Isolation::ReadCommitted
         && !(plan.summary.calls_routines || (plan.has_effects && plan.any_call(may_renew)))
-        && !(plan.summary.has_early_triggers && plan.summary.may_scan_after_locking)
+        && (is_saved || !plan.summary.outlasts_routines())
         && plan.targets.iter().all(|table| crate::schema::is_embedded(&plan.catalog, table))
         && has_one_change_per_table(plan)
 }

@@ -13,16 +13,16 @@ use crate::row::state::nesting::WaitingStatement;
 use crate::row::state::open_scans::{OpenScans, OriginalRows};
 use crate::row::triggers::{Cascades, EventQueue};
 use atoll_macros::dyn_async;
-use atoll_model::{Error, ErrorKind, RelationId, Result, Row, Table};
-use atoll_ports::cluster::PostponedChanges;
+use atoll_model::{Error, ErrorKind, RelationId, Result, Row, SiteId, Table};
+use atoll_ports::cluster::{PostponedChanges, SavedSnapshot};
 use atoll_ports::site::RowChange;
 use atoll_sql::algebra::RoutineCall;
 use atoll_sql::catalog::Volatility;
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::mem;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 
 /// One attempt to run a statement.
 pub(crate) struct Frame {
@@ -39,8 +39,12 @@ pub(crate) struct Frame {
     originals: Mutex<HashMap<RelationId, Result<Arc<OriginalRows>>>>,
     /// While the statement waits for a function that is not volatile, the trigger depth of that call.
     stable_call: Mutex<Option<usize>>,
-    /// True while nested statements share the statement's snapshot, so that its later scans are consistent.
+    /// True while nested statements share the statement's snapshot, so that its open scans can stay open.
     holds_snapshot: AtomicBool,
+    /// True until the statement tries to save its snapshot, if it must.
+    must_save_snapshot: AtomicBool,
+    /// The snapshot to which the statement returns after each wait.
+    snapshot: OnceLock<SavedSnapshot>,
     has_flushed: AtomicBool,
     writes_at_start: u64,
 }
@@ -56,6 +60,9 @@ impl Drop for Suspension<'_> {
         self.frame.cx.nesting.frames.lock().retain(|frame| !std::ptr::addr_eq(Arc::as_ptr(frame), self.frame));
         *self.changes = mem::take(&mut *self.frame.changes.lock());
         *self.frame.stable_call.lock() = None;
+        if let Some(snapshot) = self.frame.snapshot.get() {
+            self.frame.cx.txn.restore_snapshot(snapshot);
+        }
     }
 }
 
@@ -71,9 +78,30 @@ impl Frame {
             originals: Mutex::default(),
             stable_call: Mutex::default(),
             holds_snapshot: AtomicBool::new(plan.summary.may_scan_again),
+            must_save_snapshot: AtomicBool::new(false),
+            snapshot: OnceLock::new(),
             has_flushed: AtomicBool::new(false),
             writes_at_start: cx.nesting.writes(),
         })
+    }
+
+    /// Makes a statement that is about to start keep its snapshot, even if its routines take newer ones.
+    pub async fn keep_snapshot(&self, plan: &RowPlan) -> Result<()> {
+        self.must_save_snapshot.store(true, Ordering::Relaxed);
+        // If only STABLE functions can read, the first that does saves the snapshot. Most never do.
+        let saves_later = plan.sources.scans == 0 && !plan.summary.calls_volatile_routines;
+        if !saves_later {
+            self.save_snapshot(&Vec::from_iter(plan.sources.sites.iter().copied())).await?;
+        }
+        // Routines must see the commits for which the statement has waited.
+        if (saves_later || self.has_saved_snapshot()) && (plan.writes() || plan.locks_rows) {
+            self.release_snapshot();
+        }
+        Ok(())
+    }
+
+    pub fn has_saved_snapshot(&self) -> bool {
+        self.snapshot.get().is_some()
     }
 
     /// Lends the statement's buffered changes to its nested statements.
@@ -148,6 +176,19 @@ impl WaitingStatement for Frame {
 
     fn holds_snapshot(&self) -> bool {
         self.holds_snapshot.load(Ordering::Relaxed)
+    }
+
+    fn inherits_snapshot(&self) -> bool {
+        self.summary.may_scan_again && !self.has_saved_snapshot()
+    }
+
+    async fn save_snapshot(&self, sites: &[SiteId]) -> Result<()> {
+        if self.must_save_snapshot.swap(false, Ordering::Relaxed)
+            && let Some(snapshot) = self.cx.txn.save_snapshot(sites).await?
+        {
+            self.snapshot.get_or_init(|| snapshot);
+        }
+        Ok(())
     }
 
     fn release_snapshot(&self) {

@@ -4,11 +4,13 @@
 //! - A statement of a volatile routine sees the rows that the enclosing statements have changed so far. Their buffered
 //!   changes are written when a nested statement could observe them, and before a savepoint.
 //! - The scans of an enclosing statement see no write that happens while it waits. Nor do its STABLE functions.
+//! - In READ COMMITTED, they also see no later commit to embedded data: the statement returns to its own snapshot.
 
 mod comparison;
 mod frame;
 mod inserts;
 mod locks;
+mod stable_reads;
 
 pub(crate) use comparison::is_same_row;
 pub(crate) use frame::{Frame, modified_by_trigger};
@@ -76,23 +78,38 @@ impl Nesting {
         if plan.has_effects || plan.writes_or_locks() {
             self.frames.lock().iter().for_each(|frame| frame.release_snapshot());
         }
-        if plan.sources.scans == 0 && !plan.writes() {
+        if !plan.needs_snapshot_at_start() {
             return Ok(());
         }
-        let renews = is_volatile && !self.frames.lock().iter().any(|frame| frame.holds_snapshot());
-        self.prepare(renews || plan.writes(), &|table| is_volatile && plan.observes(table)).await?;
+        let renews = is_volatile && self.may_renew_snapshot();
+        if is_volatile {
+            // A write for a STABLE function would keep the statement from starting again.
+            let observes_all = plan.summary.calls_stable_routines && plan.writes_or_locks();
+            self.prepare(renews || plan.writes(), &|table| observes_all || plan.observes(table)).await?;
+        } else {
+            self.begin_stable(plan, cx).await?;
+        }
         if renews {
             cx.txn.begin_statement().await?;
         }
-        if !renews || self.frames.lock().iter().any(|frame| frame.summary().may_scan_again) {
+        if !renews || self.frames.lock().iter().any(|frame| frame.inherits_snapshot()) {
             // Other statements read in the same snapshot.
             cx.txn.set_reads_announced(false);
         }
         Ok(())
     }
+
+    fn may_renew_snapshot(&self) -> bool {
+        !self.frames.lock().iter().any(|frame| frame.holds_snapshot())
+    }
 }
 
 impl RowPlan {
+    /// Returns false if a nested statement reads no table, except through STABLE functions that no wait can precede.
+    fn needs_snapshot_at_start(&self) -> bool {
+        self.sources.scans > 0 || self.writes() || (self.summary.calls_stable_routines && self.has_effects)
+    }
+
     /// Returns true if the outcome of the statement can depend on the rows of a table.
     fn observes(&self, table: &Table) -> bool {
         let refers = |from: &Table, to: &Table| from.foreign_keys.iter().any(|key| key.parent == to.id);
@@ -123,7 +140,10 @@ pub fn run_nested<'a>(
             return Err(Error::new(ErrorKind::SerializationFailure, message).before_any_effect());
         }
         let mark = cx.mark_cursors(plan);
+        let calls_stable_routines = options.is_volatile && plan.summary.calls_stable_routines;
+        let listed = calls_stable_routines.then(|| nesting.list_stable_caller(!plan.needs_snapshot_at_start()));
         let result = run(authorized, cx, parameters, options.max_rows.filter(|_| !plan.writes())).await;
+        drop(listed);
         if plan.writes() || plan.has_effects {
             nesting.count_write();
         }

@@ -6,7 +6,7 @@ use crate::row::RowTrackers;
 use crate::row::bound::plan::RowPlan;
 use crate::row::bound::summary::Summary;
 use atoll_macros::dyn_async;
-use atoll_model::{Catalog, Error, ErrorKind, RelationId, Result, Table};
+use atoll_model::{Catalog, Error, ErrorKind, RelationId, Result, SiteId, Table};
 use atoll_ports::rare_mutex::RareMutex;
 use atoll_ports::site::RowChange;
 use futures::future::BoxFuture;
@@ -29,7 +29,14 @@ pub(crate) trait WaitingStatement: Send + Sync {
     /// those of the triggers that a flush fires.
     fn shares_rows(&self) -> bool;
 
+    /// Returns true if nested statements share the statement's snapshot.
     fn holds_snapshot(&self) -> bool;
+
+    /// Returns true if the statement may read again in whatever snapshot its nested statements leave.
+    fn inherits_snapshot(&self) -> bool;
+
+    /// Saves the snapshot in which the statement will read `sites`, if it needs that and has not tried before.
+    async fn save_snapshot(&self, sites: &[SiteId]) -> Result<()>;
 
     /// Lets nested statements take new snapshots, because one of them may have waited for another transaction.
     fn release_snapshot(&self);
@@ -48,11 +55,25 @@ pub(crate) trait WaitingStatement: Send + Sync {
     async fn flush(&self) -> Result<()>;
 }
 
+/// A running statement of a volatile routine that calls STABLE functions.
+pub(crate) struct StableCaller {
+    /// Its index among the waiting statements.
+    pub position: usize,
+    /// True if it has yet to take its snapshot.
+    pub lacks_snapshot: bool,
+}
+
+/// Returns the index of the statement that has called the running STABLE functions, or the length if there are none.
+pub(crate) fn first_sharing_rows(frames: &[Arc<dyn WaitingStatement>]) -> usize {
+    frames.iter().rposition(|frame| !frame.shares_rows()).map_or(0, |index| index + 1)
+}
+
 /// The statements of a session that wait for a routine or a trigger.
 #[derive(Default)]
 pub struct Nesting {
     /// The outermost statement comes first.
     pub(crate) frames: RareMutex<Vec<Arc<dyn WaitingStatement>>>,
+    pub(crate) stable_callers: Mutex<Vec<StableCaller>>,
     /// Increases whenever a nested statement may have written or had another effect.
     writes: AtomicU64,
     pub(crate) trigger_depth: AtomicUsize,
@@ -123,8 +144,7 @@ impl Nesting {
         table: &Table,
     ) -> Result<Option<Arc<OriginalRows>>> {
         let frames = self.frames.lock();
-        let first = frames.iter().rposition(|frame| !frame.shares_rows()).map_or(0, |index| index + 1);
-        frames[first..]
+        frames[first_sharing_rows(&frames)..]
             .iter()
             .map(|frame| -> &dyn WaitingStatement { &**frame })
             .chain(own)

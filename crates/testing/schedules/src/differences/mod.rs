@@ -303,25 +303,9 @@ fn restarts(case: &Case<'_>) -> bool {
         Statement::Select(select) => {
             select.joins.iter().any(|join| join.form == Input::Lateral || (join.is_outer && !is_table(join)))
         }
-        _ => has_early_trigger(case) && may_scan_after_locking(case),
-    };
-    restarts_after_any_change || case.concurrent().any(|other| may_remove_row(other, event))
-}
-
-fn has_early_trigger(case: &Case<'_>) -> bool {
-    let mut triggers = case.target_of(case.event).into_iter().flat_map(|table| &table.triggers);
-    triggers.any(|trigger| trigger.definition.contains("BEFORE"))
-}
-
-/// Returns true if a change may read tables for more than finding its rows.
-fn may_scan_after_locking(case: &Case<'_>) -> bool {
-    let statement = &case.event.statement;
-    let assigns_subquery = match statement {
-        Statement::Change(change) => change.assignments.iter().any(|assignment| assignment.reads.is_some()),
-        Statement::Merge(merge) => merge.clauses.iter().any(|clause| clause.contains("SELECT")),
         _ => false,
     };
-    assigns_subquery || statement.has_with_clause()
+    restarts_after_any_change || case.concurrent().any(|other| may_remove_row(other, event))
 }
 
 /// Returns true if a statement may delete a row that `waiter` locks, or give it another key.

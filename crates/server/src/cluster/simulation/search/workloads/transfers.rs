@@ -32,6 +32,27 @@ const TOTALS: [&str; 2] = [
     "SELECT sum(c.balance + s.balance)::bigint FROM transfers_checking c JOIN transfers_savings s ON s.id = c.id + 1",
 ];
 
+/// Queries for the same sum, during which a routine takes a later snapshot. They need timestamps.
+const TOTALS_AROUND_ROUTINE: [&str; 2] = [
+    "SELECT ((SELECT sum(balance) FROM transfers_checking) + transfers_pause()
+        + (SELECT sum(balance) FROM transfers_savings))::bigint",
+    "SELECT ((SELECT sum(balance) FROM transfers_checking) + transfers_pause() + transfers_saved())::bigint",
+];
+
+const PAUSE: &str = "
+    CREATE FUNCTION transfers_pause() RETURNS int LANGUAGE plpgsql AS $$
+    BEGIN
+        PERFORM pg_sleep(0.05);
+        PERFORM FROM transfers_checking WHERE id = 0;
+        RETURN 0;
+    END $$";
+
+const SUM_OF_SAVINGS: &str = "
+    CREATE FUNCTION transfers_saved() RETURNS numeric STABLE LANGUAGE plpgsql AS $$
+    BEGIN
+        RETURN (SELECT sum(balance) FROM transfers_savings);
+    END $$";
+
 const ROUTINE: &str = "
     CREATE PROCEDURE transfers_run(transfer int, source int, target int, amount bigint) LANGUAGE plpgsql AS $$
     BEGIN
@@ -64,8 +85,14 @@ pub fn draw(shape: Shape, rng: &mut Rng) -> Option<Box<dyn Workload>> {
     if rng.chance(250) {
         application.allow_asynchronous_commits();
     }
+    let mut totals = TOTALS.to_vec();
+    // Otherwise a node in minority mode could serve the tables.
+    if shape.nodes == 1 || shape.may_lose_node {
+        totals.extend(TOTALS_AROUND_ROUTINE);
+    }
     Some(Box::new(Transfers {
         application,
+        totals,
         placements: [(); 3].map(|()| Placement::draw(shape, rng)),
         forms: subset(rng, &[Form::Block, Form::Block, Form::Batch, Form::WithQuery, Form::Procedure]),
         accounts: one_of(rng, &[4, 8, 20]),
@@ -75,6 +102,7 @@ pub fn draw(shape: Shape, rng: &mut Rng) -> Option<Box<dyn Workload>> {
 
 struct Transfers {
     application: Application<Option<Transfer>>,
+    totals: Vec<&'static str>,
     placements: [Placement; 3],
     forms: Vec<Form>,
     accounts: usize,
@@ -101,7 +129,7 @@ impl Workload for Transfers {
             statements.push(format!("CREATE TABLE {table} (id int PRIMARY KEY, balance bigint) {clause}"));
             statements.push(format!("INSERT INTO {table} SELECT id, {INITIAL_BALANCE} FROM {ids}"));
         }
-        statements.push(ROUTINE.to_owned());
+        statements.extend([ROUTINE, PAUSE, SUM_OF_SAVINGS].map(str::to_owned));
         self.application.set_up(cx, &statements).await
     }
 
@@ -162,7 +190,7 @@ impl Transfers {
 
     async fn check_total(&self, cx: &mut Context) -> Verdict {
         let mut txn = self.application.start(cx, None).await?;
-        let sql = one_of(txn.rng(), &TOTALS);
+        let sql = one_of(txn.rng(), &self.totals);
         let total = integer_at(&txn.query(sql).await?.rows[0], 0);
         let expected = INITIAL_BALANCE * self.accounts as i64;
         txn.ensure(total == expected, || format!("the total is {total} instead of {expected}"))?;
