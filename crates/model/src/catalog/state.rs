@@ -36,7 +36,7 @@ use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 ///   values of more settings.
 /// - 13 adds the column orders of partitions, the limits of roles, `split_threshold` and `copy_rate_limit`, widened
 ///   columns, the hidden parts of online schema changes, skipped numbers, the shards of partitions, host rules,
-///   standbys, regional tables, `cube`, and the versions and members of extensions.
+///   standbys, regional tables, `cube`, and the versions, members and dependents of extensions.
 ///
 /// A catalog is written in the oldest format that can represent it. See [`Catalog::written_format`].
 pub const CATALOG_FORMAT: u32 = 13;

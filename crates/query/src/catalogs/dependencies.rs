@@ -32,6 +32,8 @@ const PARTITION: char = 'P';
 /// The dependent object is such a copy, and the other is its partition.
 const IN_PARTITION: char = 'S';
 const EXTENSION: char = 'e';
+/// The dependent object is dropped with an extension, but is not its member.
+const AUTOMATIC_EXTENSION: char = 'x';
 
 pub(super) fn tables() -> Vec<Declaration> {
     let dependencies = declare! { pg_depend(cx) for (from, to, kind) in edges(cx) =>
@@ -98,6 +100,7 @@ fn edges(cx: &Context<'_>) -> Vec<(Address, Address, char)> {
     graph.routines_and_rules();
     graph.extensions();
     graph.extension_members();
+    graph.extension_dependencies();
     graph.publications();
     graph.auxiliaries();
     graph.texts();
@@ -294,6 +297,16 @@ impl Graph<'_> {
             for own in Address::of(catalog, &object).into_iter().chain(types) {
                 self.add(own, [Address::new(class::EXTENSION, extension.id.0)], EXTENSION);
             }
+        }
+    }
+
+    fn extension_dependencies(&mut self) {
+        let cx = self.cx;
+        let catalog = self.cx.reader.catalog;
+        let dependencies = catalog.annotations().extension_dependencies.iter();
+        for (object, extension) in dependencies.filter(|(own, _)| is_local(&cx, own)) {
+            let Some(own) = Address::of(catalog, object) else { continue };
+            self.add(own, [Address::new(class::EXTENSION, extension.0)], AUTOMATIC_EXTENSION);
         }
     }
 

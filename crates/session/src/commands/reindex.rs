@@ -181,8 +181,13 @@ async fn renew(cx: &StatementContext, id: RelationId, name: &str, progress: &Pro
 async fn recreate(cx: &StatementContext, table: &Table, index: &Index, progress: &Progress) -> Result<()> {
     let object = ObjectId::Index(table.id, index.name.clone());
     let text = cx.catalog().objects().comment_on(&object).map(str::to_owned);
+    let extensions = cx.catalog().annotations().extensions_of(&object);
     cx.txn.apply(CatalogCommand::DropIndex { name: table.name.sibling(&index.name) }).await?;
     create(cx, table.id, table.new_index(index), progress).await?;
+    for extension in extensions {
+        let command = ObjectCommand::SetExtensionDependency { object: object.clone(), extension, depends: true };
+        cx.txn.apply(CatalogCommand::Object(command)).await?;
+    }
     if text.is_some() {
         cx.txn.apply(CatalogCommand::Object(ObjectCommand::Comment { object, text })).await?;
     }

@@ -1,7 +1,7 @@
 //! Creates extensions and collations, and checks where collations are used.
 //!
 //! Invariants:
-//! - No membership outlives its object or its extension.
+//! - No membership or dependency outlives its object or its extension.
 //! - Fragmentation keys compare bytewise, so their collations must agree with that.
 
 use super::errors::unexpected_object;
@@ -58,6 +58,32 @@ pub(super) fn remove_orphaned_members(catalog: &mut Catalog, checked: &Catalog) 
     for id in &changed {
         catalog.extension_members.remove(id);
     }
+}
+
+pub(super) fn set_dependency(catalog: &mut Catalog, object: &ObjectId, extension: RelationId, depends: bool) {
+    let dependency = (object.clone(), extension);
+    let dependencies = &mut catalog.annotations.extension_dependencies;
+    if !depends {
+        dependencies.retain(|other| *other != dependency);
+    } else if !dependencies.contains(&dependency) {
+        dependencies.push(dependency);
+    }
+}
+
+/// Moves the dependencies of an index or trigger to its new name.
+pub(super) fn rename_dependent(catalog: &mut Catalog, from: &ObjectId, to: &ObjectId) {
+    for (object, _) in &mut catalog.annotations.extension_dependencies {
+        if *object == *from {
+            object.clone_from(to);
+        }
+    }
+}
+
+/// Removes the dependencies of dropped objects, and those on dropped extensions.
+pub(super) fn remove_orphaned_dependencies(catalog: &mut Catalog) {
+    let mut dependencies = std::mem::take(&mut catalog.annotations.extension_dependencies);
+    dependencies.retain(|(object, id)| catalog.extensions.contains_key(id) && catalog.objects().contains(object));
+    catalog.annotations.extension_dependencies = dependencies;
 }
 
 pub(super) fn create_collation(catalog: &mut Catalog, new: &Collation) -> Result<()> {

@@ -126,6 +126,7 @@ fn apply_and_check(catalog: &Catalog, command: &CatalogCommand, checked: &Catalo
     auxiliaries::normalize(&mut next)?;
     comments::remove_orphaned_comments(&mut next, checked);
     extensions::remove_orphaned_members(&mut next, checked);
+    extensions::remove_orphaned_dependencies(&mut next);
     namespaces::check_namespaces(&next, checked)?;
     rules::normalize(&mut next, checked)?;
     privileges::remove_orphaned_access(&mut next, checked);

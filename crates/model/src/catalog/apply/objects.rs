@@ -39,6 +39,10 @@ pub(super) fn apply_object_command(catalog: &mut Catalog, command: &ObjectComman
         }
         ObjectCommand::SetExtensionVersion(id, version) => extensions::set_version(catalog, *id, version),
         ObjectCommand::SetExtensionMembers(members) => extensions::set_members(catalog, members),
+        ObjectCommand::SetExtensionDependency { object, extension, depends } => {
+            extensions::set_dependency(catalog, object, *extension, *depends);
+            Ok(())
+        }
         ObjectCommand::FinishRebuild { table, staging } => rebuild::finish_rebuild(catalog, table, staging),
     }
 }

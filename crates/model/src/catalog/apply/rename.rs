@@ -1,10 +1,10 @@
 //! RENAME and SET SCHEMA.
 //!
 //! Invariant: a table is in the same schema as its indexes, declared fragments and sequences. An object keeps its
-//! comment.
+//! comment and its dependencies on extensions.
 
 use super::errors::{duplicate_constraint_error, unexpected_object};
-use super::{auxiliaries, comments, publications};
+use super::{auxiliaries, comments, extensions, publications};
 use crate::catalog::objects::names;
 use crate::{
     Catalog, ColumnId, Error, ErrorKind, NamedObject, ObjectId, ROW_ID_COLUMN, RelationId, RelationName, Result,
@@ -118,7 +118,7 @@ fn move_name(catalog: &mut Catalog, from: &RelationName, to: RelationName) -> Re
     Ok(())
 }
 
-/// Checks that the new name of a trigger or policy is free, and moves the comment to it.
+/// Checks that the new name of a trigger or policy is free, and moves the comment and the dependencies to it.
 fn claim_part_name(catalog: &mut Catalog, old: &ObjectId, new: &ObjectId, description: &str) -> Result<()> {
     if let Some(parent) =
         new.parent().and_then(|id| catalog.relation_name(id)).filter(|_| catalog.objects().contains(new))
@@ -126,6 +126,7 @@ fn claim_part_name(catalog: &mut Catalog, old: &ObjectId, new: &ObjectId, descri
         return Err(Error::new(ErrorKind::DuplicateObject, format!("{description} \"{parent}\" already exists")));
     }
     comments::copy_comment(catalog, old, new);
+    extensions::rename_dependent(catalog, old, new);
     Ok(())
 }
 
@@ -187,6 +188,7 @@ fn rename_index(catalog: &mut Catalog, id: RelationId, from: &str, to: &str) -> 
     }
     publications::rename_index(catalog, id, from, to);
     comments::copy_comment(catalog, &ObjectId::Index(id, from.into()), &ObjectId::Index(id, to.into()));
+    extensions::rename_dependent(catalog, &ObjectId::Index(id, from.into()), &ObjectId::Index(id, to.into()));
     Ok(())
 }
 

@@ -65,6 +65,9 @@ impl Catalog {
             part.access.columns.remove(id);
         }
         part.extension_members.retain(|_, member| !removed.contains(&member.extension));
+        part.annotations.extension_dependencies.retain(|(object, extension)| {
+            !removed.contains(extension) && object.root().is_none_or(|id| !removed.contains(&id))
+        });
         part.annotations.comments.retain(|(object, _)| match object {
             ObjectId::Schema(schema) => keeps_schema(*schema),
             _ => object.root().is_none_or(|id| !removed.contains(&id)),

@@ -91,6 +91,13 @@ impl Footprint {
                 _ => defined.extend(object.root()),
             }
         }
+        let old = &before.annotations.extension_dependencies;
+        let new = &after.annotations.extension_dependencies;
+        defined.extend(missing_from(old, new).into_iter().filter_map(|(object, _)| object.root()));
+        for (object, extension) in missing_from(new, old) {
+            defined.extend(object.root());
+            footprint.require(before, *extension);
+        }
         for id in &defined {
             footprint.alter(before, *id);
             footprint.classify(after, *id);

@@ -26,7 +26,7 @@ impl Catalog {
             (13, self.standby.is_some() || self.change_log.as_ref().is_some_and(|log| log.parent.is_some())),
             (13, self.repositories.values().any(|repository| repository.needs_format_13())),
             (13, self.extensions.values().any(|own| own.version.is_some() || own.name.as_str() == "cube")),
-            (13, !self.extension_members.is_empty()),
+            (13, !self.extension_members.is_empty() || !self.annotations.extension_dependencies.is_empty()),
             (12, self.roles.values().any(|role| role.has_md5_password())),
             (12, self.cluster_settings.need_format_12()),
             (12, self.collations.values().any(|collation| collation.builtin)),

@@ -94,6 +94,11 @@ impl Catalog {
         let removed = missing_from(old, new);
         merged.annotations.comments.retain(|comment| !removed.contains(&comment));
         merged.annotations.comments.extend(missing_from(new, old).into_iter().cloned());
+        let old = &base.annotations.extension_dependencies;
+        let new = &annotations.extension_dependencies;
+        let removed = missing_from(old, new);
+        merged.annotations.extension_dependencies.retain(|dependency| !removed.contains(&dependency));
+        merged.annotations.extension_dependencies.extend(missing_from(new, old).into_iter().cloned());
         merged.version = CatalogVersion(self.version.0 + version.0.checked_sub(base.version.0)?);
         merged.next_id = self.next_id.max(*next_id);
         merged.format = merged.written_format();

@@ -152,6 +152,15 @@ pub enum ObjectCommand {
     SetExtensionVersion(RelationId, ExtensionVersion),
     /// Adds objects to extensions, or removes them. Each has its [member ID](crate::Objects::member_id).
     SetExtensionMembers(Vec<(RelationId, Option<ExtensionMember>)>),
+    /// `[NO] DEPENDS ON EXTENSION`
+    SetExtensionDependency {
+        /// A routine, trigger, index or materialized view.
+        object: ObjectId,
+        /// The extension.
+        extension: RelationId,
+        /// False to remove the dependency.
+        depends: bool,
+    },
 }
 
 /// The layout of a table after a rebuild.
@@ -179,6 +188,9 @@ pub struct Annotations {
     /// The properties of the tables that have any.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub properties: BTreeMap<RelationId, TableProperties>,
+    /// The objects that are dropped with an extension without being its members, each with that extension.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub extension_dependencies: Vec<(ObjectId, RelationId)>,
 }
 
 impl Annotations {
@@ -197,9 +209,17 @@ impl Annotations {
         self.parameters.get(&table).map_or(&[], Vec::as_slice)
     }
 
+    /// Returns the extensions that DEPENDS ON EXTENSION has named for an object.
+    pub fn extensions_of(&self, object: &ObjectId) -> Vec<RelationId> {
+        self.extension_dependencies.iter().filter(|(own, _)| own == object).map(|(_, extension)| *extension).collect()
+    }
+
     /// Returns true if there are no annotations.
     pub fn is_empty(&self) -> bool {
-        self.comments.is_empty() && self.parameters.is_empty() && self.properties.is_empty()
+        self.comments.is_empty()
+            && self.parameters.is_empty()
+            && self.properties.is_empty()
+            && self.extension_dependencies.is_empty()
     }
 }
 

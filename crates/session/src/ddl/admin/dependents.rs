@@ -53,6 +53,8 @@ pub(crate) fn of(binder: &Binder<'_>, object: &ObjectId) -> Vec<ObjectId> {
             let requiring = catalog.extensions().values().filter(|other| other.requires().contains(id));
             found.extend(requiring.map(|other| ObjectId::Extension(other.id)));
             found.extend(extension_members::members(catalog, *id));
+            let declared = catalog.annotations().extension_dependencies.iter().filter(|(_, own)| own == id);
+            found.extend(declared.map(|(dependent, _)| dependent.clone()));
             found
         }
         _ => vec![],
@@ -71,6 +73,7 @@ pub(crate) fn of(binder: &Binder<'_>, object: &ObjectId) -> Vec<ObjectId> {
 /// Returns true if a dependent is dropped with `object` even without CASCADE.
 pub(super) fn is_automatic(catalog: &Catalog, object: &ObjectId, dependent: &ObjectId) -> bool {
     match (object, dependent) {
+        (ObjectId::Extension(id), _) => catalog.annotations().extensions_of(dependent).contains(id),
         (ObjectId::Relation(_) | ObjectId::Column(..), ObjectId::Relation(id)) => catalog.sequences().contains_key(id),
         (
             ObjectId::Column(own, _) | ObjectId::Fragment(own, _),

@@ -104,7 +104,7 @@ fn denied(name: &str, verb: &str, is_trusted: bool) -> Error {
         .hint(format!("Must {requirement} to {verb} this extension."))
 }
 
-/// Earlier releases know neither `cube` nor the versions and members of extensions.
+/// Earlier releases know neither `cube` nor the versions, members and dependents of extensions.
 pub(super) fn check_upgraded(binder: &Binder<'_>) -> Result<()> {
     if binder.is_upgraded { Ok(()) } else { Err(awaits_upgrade()) }
 }

@@ -1,8 +1,8 @@
-//! Binds ALTER EXTENSION … ADD and DROP, and has the rules that protect the members of extensions.
+//! Binds ALTER EXTENSION … ADD and DROP, and DEPENDS ON EXTENSION. Its rules protect the members of extensions.
 //!
 //! Invariant: an object belongs to at most one extension, and no extension contains its own schema.
 
-use super::extension::{check_upgraded, owned};
+use super::extension::{check_upgraded, installed, owned};
 use super::roles::role_name;
 use crate::ddl::object::{self, describe};
 use crate::ddl::ownership::name_of;
@@ -11,6 +11,7 @@ use atoll_model::{
     Catalog, CatalogCommand, Error, ErrorKind, ExtensionMember, ObjectCommand, ObjectId, RelationId, Result,
     RoutineKind, SchemaId, Securable,
 };
+use atoll_sql::catalog::is_always_installed;
 use atoll_sql::syntax::build;
 use atoll_sql::syntax::tree::{Object, ObjectKind, ObjectName, Persistence, Statement};
 
@@ -49,6 +50,24 @@ pub(crate) fn alter(binder: &Binder<'_>, name: &str, target: &Object, is_added: 
     check_upgraded(binder)?;
     let command = ObjectCommand::SetExtensionMembers(vec![(id, member)]);
     Ok(BoundDdl::single("ALTER EXTENSION", CatalogCommand::Object(command)))
+}
+
+/// Binds `[NO] DEPENDS ON EXTENSION`. As in PostgreSQL, the role need not own the extension.
+pub(super) fn set_dependency(
+    binder: &Binder<'_>,
+    object: &ObjectId,
+    name: &str,
+    depends: bool,
+    bound: &mut BoundDdl,
+) -> Result<()> {
+    // Such an extension is never dropped.
+    if is_always_installed(name) {
+        return Ok(());
+    }
+    let extension = installed(binder, name)?.id;
+    check_upgraded(binder)?;
+    bound.object(ObjectCommand::SetExtensionDependency { object: object.clone(), extension, depends });
+    Ok(())
 }
 
 fn invalid(message: String) -> Error {

@@ -1,4 +1,4 @@
-//! Binds RENAME, SET SCHEMA and OWNER TO.
+//! Binds RENAME, SET SCHEMA, OWNER TO and DEPENDS ON EXTENSION.
 //!
 //! Invariant: stored SQL texts refer to the same objects afterwards, because they are rewritten in the same statement.
 
@@ -52,8 +52,12 @@ pub(crate) fn alter_object(binder: &Binder<'_>, alter: &AlterObject) -> Result<B
         }
         (ObjectAction::SetSchema(schema), _) if !is_service => set_schema(binder, &object, schema, &mut bound)?,
         (ObjectAction::RefreshVersion, _) => bound.notice("00000", "version has not changed".to_owned()),
-        (ObjectAction::DependsOnExtension { .. }, _) => {
-            return Err(Error::unsupported("DEPENDS ON EXTENSION is not supported"));
+        (ObjectAction::DependsOnExtension { extension, negated }, _) => {
+            if target.kind == ObjectKind::Index {
+                // Unlike RENAME, this form accepts only an index.
+                object::resolve(binder, target.kind, &target.name)?;
+            }
+            extension_members::set_dependency(binder, &object, extension, !*negated, &mut bound)?;
         }
         _ => {
             let object = object::describe(binder, &object);

@@ -132,9 +132,12 @@ fn copy_objects(catalog: &mut Catalog, source: &Catalog, ids: &CopiedIds, databa
 }
 
 fn copy_annotations(annotations: &mut Annotations, source: &Annotations, ids: &CopiedIds) {
-    let Annotations { comments, parameters, properties } = source;
+    let Annotations { comments, parameters, properties, extension_dependencies } = source;
     let comments = comments.iter().filter_map(|(object, text)| Some((ids.copy_of_object(object)?, text.clone())));
     annotations.comments.extend(comments);
+    for (object, extension) in extension_dependencies {
+        annotations.extension_dependencies.extend(ids.copy_of_object(object).zip(ids.copy_of(*extension)));
+    }
     annotations.parameters.extend(ids.copy_entries(parameters.iter(), |old| old.clone()));
     annotations.properties.extend(ids.copy_entries(properties.iter(), |old| TableProperties {
         of_type: old.of_type.map(|ty| ids.relation(ty)),

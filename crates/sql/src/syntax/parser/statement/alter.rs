@@ -159,7 +159,8 @@ fn shared_action(p: &mut Parser, kind: ObjectKind) -> Result<Option<ObjectAction
         || is_type
         || is_auxiliary
         || matches!(kind, O::Schema | O::Database | O::Publication | O::Consumer | O::Endpoint);
-    let has_dependencies = is_routine || matches!(kind, O::Trigger | O::MaterializedView | O::Index);
+    let has_dependencies =
+        matches!(kind, O::Function | O::Procedure | O::Routine | O::Trigger | O::MaterializedView | O::Index);
 
     let action = if can_rename && p.eat(Keyword::Rename) {
         rename(p, kind)?

@@ -20,8 +20,6 @@ const UNREAD: &[(&str, &[&str])] = &[
             "CopyLocation::Program.0",
             "FunctionOption::Support.0",
             "FunctionOption::Transform.0",
-            "ObjectAction::DependsOnExtension.extension",
-            "ObjectAction::DependsOnExtension.negated",
             "ObjectKind::ForeignDataWrapper",
             "ObjectKind::ForeignServer",
             "ObjectKind::Parameter",
