@@ -33,6 +33,9 @@ pub(crate) trait ActiveTransaction: Send + Sync {
     /// Records that another transaction blocks the request for a cluster-wide lock, which then counts as a lock wait.
     fn record_cluster_lock_conflict(&self);
 
+    /// Returns true if the request for a cluster-wide lock is known to be blocked.
+    fn has_cluster_lock_conflict(&self) -> bool;
+
     /// Returns the ID of the table lock or DDL lock that the transaction has used last, or zero.
     fn last_lock(&self) -> RelationId;
 

@@ -21,7 +21,7 @@ pub(crate) use graph::{ClusterTxnId, TxnClusterLocks, TxnWaits};
 use super::active_transactions::ActiveTransactions;
 use super::table_locks::TableLockManager;
 use crate::cluster::term::wire::DirectoryRequest;
-use crate::cluster::term::{NodeRequest, Resource, Term};
+use crate::cluster::term::{ClusterLock, NodeRequest, Resource, Term};
 use crate::coordinator::Coordinator;
 use crate::metadata::prepared_registry;
 use atoll_model::{Error, ErrorKind, NodeId, ParticipantId, RelationId, Result, probes};
@@ -53,6 +53,8 @@ pub(crate) struct ClusterWaits {
     pub(crate) locks: BTreeSet<(ClusterTxnId, ClusterTxnId)>,
     /// The transactions that wait for the outcome of a commit, each with a participant at which it waits.
     pub(crate) commits: BTreeSet<(ClusterTxnId, ParticipantId)>,
+    /// The requests for cluster-wide locks that another transaction blocks.
+    pub(crate) blocked_requests: Vec<(ClusterTxnId, ClusterLock)>,
 }
 
 /// Builds the wait-for graph and finds cycles in it.
@@ -266,7 +268,9 @@ impl DeadlockDetector<'_> {
         self.add_remote_waits(&mut graph, Some(&BTreeSet::new())).await;
         let blockers = graph.blockers();
         let owners: BTreeSet<LockOwner> = graph.waits.iter().flat_map(|waits| &waits.owners).copied().collect();
-        let mut all = ClusterWaits { locks: BTreeSet::new(), commits: BTreeSet::new() };
+        let requests = graph.cluster_locks.iter().filter_map(|locks| Some((locks.txn, locks.requested?)));
+        let blocked_requests = requests.filter(|(txn, _)| graph.has_cluster_lock_conflict(*txn)).collect();
+        let mut all = ClusterWaits { locks: BTreeSet::new(), commits: BTreeSet::new(), blocked_requests };
         for waits in &graph.waits {
             all.locks.extend(blockers(waits.txn).into_iter().map(|holder| (waits.txn, holder)));
             // A lock that no open transaction owns belongs to a prepared one.

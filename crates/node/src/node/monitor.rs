@@ -7,7 +7,7 @@
 
 use super::lock_waits;
 use crate::cluster::term::wire::{self, MonitorRequest};
-use crate::cluster::term::{NodeRequest, Resource};
+use crate::cluster::term::{ClusterLock, NodeRequest, Resource};
 use crate::concurrency::table_locks::is_ddl_lock;
 use crate::shared::context::NodeContext;
 use atoll_macros::dyn_async;
@@ -109,14 +109,11 @@ impl ClusterMonitor {
                 LockInfo { target: LockTarget::Transaction(txn.principal()), is_exclusive: true, is_granted: true };
             let locks = locks.entry(txn.principal()).or_insert_with(|| vec![own]);
             locks.extend(table_locks.remove(&txn.number()).unwrap_or_default());
-            if let (_, Some((Resource::Table(table), mode))) = txn.cluster_locks()
-                && !is_ddl_lock(table)
+            // A node must request even a free lock.
+            if txn.has_cluster_lock_conflict()
+                && let (_, Some(request)) = txn.cluster_locks()
             {
-                let is_exclusive = mode == Mode::Exclusive;
-                let awaited = LockInfo { target: LockTarget::Table(table), is_exclusive, is_granted: false };
-                if !locks.contains(&awaited) {
-                    locks.push(awaited);
-                }
+                add_awaited_lock(locks, request);
             }
         }
         let mut sessions = local.sessions(process_id);
@@ -198,6 +195,11 @@ impl Monitor for ClusterMonitor {
         for ((waiter_node, waiter), participant) in waits.commits {
             let Some(waiter) = index_of(waiter_node.node, waiter) else { continue };
             sessions[waiter].commit_wait_sites.extend(self.node.sites.name_of(participant));
+        }
+        // A waiter itself learns of a conflict only from its first deadlock check.
+        for ((waiter_node, waiter), request) in waits.blocked_requests {
+            let Some(waiter) = index_of(waiter_node.node, waiter) else { continue };
+            add_awaited_lock(&mut sessions[waiter].locks, request);
         }
         for ((waiter_node, waiter), (holder_node, holder)) in waits.locks {
             let Some(waiter) = index_of(waiter_node.node, waiter) else { continue };
@@ -315,6 +317,16 @@ impl Monitor for ClusterMonitor {
 
 fn starting_up() -> Error {
     Error::new(ErrorKind::CannotConnectNow, "the node is starting up")
+}
+
+/// Adds a blocked request for a cluster-wide lock to the locks of a session, if it is for a table.
+fn add_awaited_lock(locks: &mut Vec<LockInfo>, (resource, mode): ClusterLock) {
+    let Resource::Table(table) = resource else { return };
+    let is_exclusive = mode == Mode::Exclusive;
+    let awaited = LockInfo { target: LockTarget::Table(table), is_exclusive, is_granted: false };
+    if !is_ddl_lock(table) && !locks.contains(&awaited) {
+        locks.push(awaited);
+    }
 }
 
 /// Returns the sessions that hold the advisory lock for which `waiter` waits.

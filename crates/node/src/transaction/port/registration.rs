@@ -45,6 +45,10 @@ impl ActiveTransaction for Txn {
         }
     }
 
+    fn has_cluster_lock_conflict(&self) -> bool {
+        self.lock_set.has_cluster_lock_conflict()
+    }
+
     fn last_lock(&self) -> RelationId {
         RelationId(self.lock_set.last_used.load(Ordering::Relaxed))
     }

@@ -90,3 +90,26 @@ fn table_locks_exclude_readers_and_writers_on_other_nodes() {
     check_locks(cluster.node(2), cluster.node(3));
     check_share_locks(cluster.node(2), cluster.node(3));
 }
+
+#[test]
+fn request_for_free_table_lock_is_not_shown_as_waiting() {
+    const TABLES: usize = 30;
+    let cluster = Cluster::start(3);
+    let observer = &mut connect(cluster.node(2));
+    for number in 0..TABLES {
+        run(observer, &format!("CREATE TABLE t{number} (id int PRIMARY KEY)"));
+    }
+    // A node requests the lock of a table when it first writes to it.
+    let writer = &mut connect(cluster.node(3));
+    let waits = "SELECT count(*) FROM pg_locks WHERE locktype = 'relation' AND NOT granted";
+    std::thread::scope(|scope| {
+        let writes = scope.spawn(|| {
+            for number in 0..TABLES {
+                run(writer, &format!("INSERT INTO t{number} VALUES (1)"));
+            }
+        });
+        while !writes.is_finished() {
+            assert_eq!(rows(observer, waits), ["0"]);
+        }
+    });
+}
