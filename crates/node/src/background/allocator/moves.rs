@@ -119,7 +119,7 @@ fn choose_method(catalog: &Catalog, request: &MoveRequest) -> Result<MoveMethod>
 
 /// Makes `member` the first member of its group, and lets it take over.
 async fn move_leader(node: &Arc<NodeContext>, group: SiteId, member: SiteId, wait: bool) -> Result<()> {
-    change_catalog(node, Trigger::Automatic, |catalog| {
+    change_catalog(node, Trigger::Statement, |catalog| {
         let mut members = catalog.sites().storage_sites(group);
         let Some(position) = members.iter().position(|site| *site == member) else {
             let message = format!("the members of replica group \"{}\" have changed", catalog.sites().name_of(group));

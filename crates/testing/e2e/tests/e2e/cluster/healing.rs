@@ -9,7 +9,7 @@ use atoll_e2e::bank::{self, Teller};
 use atoll_e2e::budget;
 use atoll_e2e::cluster::Cluster;
 use atoll_e2e::server::Server;
-use atoll_e2e::sql_helpers::{rows, run};
+use atoll_e2e::sql_helpers::{await_query_result, rows, run};
 use std::io;
 use std::time::{Duration, Instant};
 
@@ -92,6 +92,30 @@ fn replace_newest_node(cluster: &mut Cluster, tellers: &mut [Teller]) -> TestRes
         wait_until(cluster, &format!("{IS_REPLICATED} WHERE table_name <> 'pinned'"))?;
         wait_until(cluster, "SELECT count(*) = 3 AND bool_and(state = 'alive') FROM atoll.nodes WHERE is_voter")
     })?;
+    Ok(())
+}
+
+#[test]
+fn move_of_leader_waits_for_schema_change() -> TestResult {
+    let cluster = Cluster::start(3);
+    let mut client = cluster.node(2).connect()?;
+    let mut holder = cluster.node(2).connect()?;
+    let mut mover = cluster.node(2).connect()?;
+    run(&mut client, "CREATE TABLE t (id int PRIMARY KEY) PARTITION BY HASH (id) WITH (fragments = 4)");
+    wait_until(&cluster, IS_REPLICATED)?;
+    let group = "SELECT site FROM atoll.replicas WHERE fragment = 't_0'";
+    let members = format!("SELECT member FROM atoll.group_members WHERE group_name = ({group})");
+    let member = rows(&mut client, &members).remove(0);
+
+    run(&mut holder, "BEGIN; CREATE TABLE pending (id int)");
+    std::thread::scope(|scope| {
+        scope.spawn(|| run(&mut mover, &format!("MOVE FRAGMENT t_0 TO {member}")));
+        // One attempt to lock the catalog lasts two seconds.
+        let retrying = "SELECT count(*) FROM pg_stat_activity \
+                        WHERE state = 'active' AND query LIKE 'MOVE%' AND query_start < now() - interval '3 s'";
+        await_query_result(&mut client, retrying, &["1"]);
+        run(&mut holder, "ROLLBACK");
+    });
     Ok(())
 }
 
