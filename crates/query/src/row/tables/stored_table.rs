@@ -207,13 +207,17 @@ impl StoredTable {
 
     /// Checks that a row that is written to a fragment by its name belongs there.
     pub(crate) fn check_bounds(&self, row: &Row, interrupt: &Interrupt) -> Result<()> {
-        if self.fragments.len() == self.table.fragments.len() {
+        if !self.is_fragment {
             return Ok(());
         }
         let completed =
             self.partition_keys.as_ref().map(|keys| keys.completed(&self.table, row, interrupt)).transpose()?;
-        let placement = self.table.place(completed.as_ref().unwrap_or(row));
-        if matches!(placement, RowPlacement::Fragment(at) if self.fragments.contains(&at)) {
+        let belongs = match self.table.place(completed.as_ref().unwrap_or(row)) {
+            RowPlacement::Fragment(at) => self.fragments.contains(&at),
+            RowPlacement::WithParent => self.fragments.len() == self.table.fragments.len(),
+            RowPlacement::Nowhere => false,
+        };
+        if belongs {
             return Ok(());
         }
         let name = &self.table.fragments[self.fragments.start].name;
