@@ -33,6 +33,7 @@ use atoll_model::{Catalog, DatabaseId, Error, ErrorKind, RelationId, RelationNam
 use atoll_sql::algebra;
 use atoll_sql::bind::{Context, Extensions, LiteralDependency, Schema, TableOid};
 use atoll_sql::catalog::Function;
+use atoll_sql::planner::CorrelatedColumns;
 use atoll_sql::syntax::parse_query;
 use atoll_sql::syntax::tree::{Dml, Name};
 use atoll_sql::types::{Collation, Settings, Type};
@@ -84,6 +85,8 @@ pub struct Definitions {
     translations: Mutex<HashMap<RelationName, Translation>>,
     /// The objects that each stored text refers to.
     pub(crate) text_dependencies: std::sync::OnceLock<Vec<system::TextDependencies>>,
+    /// The statistics objects of each table that has any.
+    pub(crate) correlated_columns: std::sync::OnceLock<HashMap<RelationId, Vec<CorrelatedColumns>>>,
     /// False while the expressions of a table are bound, because resolving their names can lead back to that table.
     binds_computed: bool,
     visible_parts: VisibilityCache,
@@ -103,6 +106,7 @@ impl Definitions {
             catalog,
             translations: Mutex::default(),
             text_dependencies: Default::default(),
+            correlated_columns: Default::default(),
             binds_computed: true,
             visible_parts: Mutex::default(),
         }

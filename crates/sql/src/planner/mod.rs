@@ -29,7 +29,9 @@ pub use estimate::{Estimator, Sensitivity};
 pub use joins::{JoinGraph, JoinTree, TreeJoin};
 pub use parts::{HashJoin, Keys, MAX_SENT_KEYS, Pairing, PartEstimate, PartPlanner, Place};
 pub use paths::{needs_proofs, proofs};
-pub use statistics::{ColumnSummary, Distribution, SampledRows, Statistics, TableSample, TableStatistics};
+pub use statistics::{
+    ColumnSummary, CorrelatedColumns, Distribution, SampledRows, Statistics, TableSample, TableStatistics,
+};
 pub use switches::Switches;
 
 use crate::algebra::{Estimate, Executor, Expr, Plan, Subplan};

@@ -1,6 +1,6 @@
 //! A schema with statistics, for the planner's tests.
 
-use super::statistics::{Statistics, TableSample, TableStatistics};
+use super::statistics::{CorrelatedColumns, Statistics, TableSample, TableStatistics};
 use crate::algebra::{Column, Computed, FragmentKey, Index, IndexKey, IndexKind, Plan, Table, UniqueKey};
 use crate::bind::{Context, Extensions, Schema};
 use crate::catalog::{Function, TypeId};
@@ -69,7 +69,7 @@ fn table(name: &str, columns: &[(&str, TypeId)], rows: i32, sample: Vec<Vec<Datu
         view: None,
     };
     let sample = Some(Arc::new(TableSample::of_rows(sample, rows.into())));
-    (Arc::new(table), TableStatistics { rows: rows.into(), sample })
+    (Arc::new(table), TableStatistics { rows: rows.into(), sample, correlated: Vec::new() })
 }
 
 impl Shop {
@@ -88,6 +88,26 @@ impl Shop {
             table("customers", &[("id", TypeId::INT4), ("region", TypeId::INT4)], CUSTOMERS, customers),
         ];
         Shop { search_path: vec!["public".into()], tables }
+    }
+
+    /// Adds 20,000 addresses. Each of 1000 streets is in one of 100 cities, and each city in one of 10 countries.
+    /// The floor is independent of them. A statistics object with the letters in `kinds` lists all four columns.
+    pub fn with_addresses(kinds: &str) -> Shop {
+        let columns = ["id", "street", "city", "country", "floor"].map(|name| (name, TypeId::INT4));
+        let address = |id: i32| {
+            let street = scatter(id, 6) % 1000;
+            [id, street, street / 10, street / 100, scatter(id, 7) % 5].map(Datum::Int4).to_vec()
+        };
+        let (addresses, mut statistics) = table("addresses", &columns, 20_000, (0..4000).map(address).collect());
+        statistics.correlated.push(CorrelatedColumns {
+            columns: vec![1, 2, 3, 4],
+            has_ndistinct: kinds.contains('d'),
+            has_dependencies: kinds.contains('f'),
+            has_mcv: kinds.contains('m'),
+        });
+        let mut shop = Shop::new();
+        shop.tables.push((addresses, statistics));
+        shop
     }
 
     pub fn bind(&self, text: &str) -> Result<Plan> {

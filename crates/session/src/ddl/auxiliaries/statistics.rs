@@ -1,4 +1,4 @@
-//! Binds CREATE STATISTICS and ALTER STATISTICS. The objects are recorded, but the planner does not read them.
+//! Binds CREATE STATISTICS and ALTER STATISTICS.
 
 use super::common::{define, member, owned};
 use crate::ddl::clauses::stored;

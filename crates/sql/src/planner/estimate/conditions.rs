@@ -1,5 +1,5 @@
 //! Estimates the share of rows that satisfy conditions. Conditions on different columns count as independent,
-//! except in [`Estimator::joint_selectivity`].
+//! except in [`Estimator::joint_selectivity`] and if a statistics object lists the columns.
 
 use super::estimator::{Estimator, Operand, Scope, Spread};
 use super::formula::{Formula, SMALL_SHARE, UNKNOWN_SHARE};

@@ -8,7 +8,7 @@ use crate::algebra::{
 use crate::catalog::TypeId;
 use crate::functions::Environment;
 use crate::functions::index_terms::Metric;
-use crate::planner::statistics::{Distribution, Matches, Statistics, TableSample};
+use crate::planner::statistics::{CorrelatedColumns, Distribution, Matches, Statistics, TableSample};
 use crate::stack;
 use crate::types::{Datum, Type};
 use std::cell::RefCell;
@@ -54,6 +54,7 @@ pub(super) struct Source<'a> {
     pub rows: f64,
     /// True if an outer join can replace a row with NULLs.
     pub is_padded: bool,
+    pub correlated: Vec<CorrelatedColumns>,
     sample: Option<Arc<TableSample>>,
 }
 
@@ -223,7 +224,14 @@ impl<'a> Estimator<'a> {
         let source = self.sources.len();
         let known = statistics.table(&scan.table);
         let rows = if known.rows >= 1.0 { known.rows } else { ASSUMED_ROWS };
-        self.sources.push(Source { scan, table: &scan.table, rows, is_padded: false, sample: known.sample });
+        self.sources.push(Source {
+            scan,
+            table: &scan.table,
+            rows,
+            is_padded: false,
+            correlated: known.correlated,
+            sample: known.sample,
+        });
         for (index, column) in scan.columns.iter().enumerate() {
             self.define(*column, Origin::Stored { source, index });
         }

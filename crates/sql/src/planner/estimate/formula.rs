@@ -2,9 +2,9 @@
 
 use crate::functions::Environment;
 use crate::functions::index_terms::{self, TermOperator};
-use crate::planner::statistics::{Distribution, TermCounts, number, order};
+use crate::planner::statistics::{Combinations, Distribution, TermCounts, number, order};
 use crate::types::Datum;
-use std::ops::Bound;
+use std::ops::{Bound, Range};
 use std::sync::Arc;
 
 /// The assumed selectivity of an inequality or a user's function.
@@ -19,6 +19,45 @@ pub(super) const MAX_LIST_VALUES: usize = 32;
 pub(super) struct Edge {
     pub is_lower: bool,
     pub is_inclusive: bool,
+}
+
+/// A condition on one column of a combination.
+#[derive(Clone, Debug, PartialEq)]
+pub(super) struct ColumnTest {
+    /// The position of the column in the combination.
+    pub column: usize,
+    pub test: ValueTest,
+    /// The positions of the test's values among those of the formula.
+    pub arguments: Range<usize>,
+    pub is_negated: bool,
+    /// True if NULL also fails the negated test.
+    pub rejects_null: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum ValueTest {
+    Is(bool),
+    IsNull,
+    OneOf,
+    InArray,
+    Edge(Edge),
+}
+
+impl ColumnTest {
+    fn passes(&self, combination: &[Datum], arguments: &[Datum]) -> bool {
+        let value = &combination[self.column];
+        let mut orders = arguments.iter().filter(|own| !own.is_null()).map(|own| order(value, own));
+        let holds = match self.test {
+            ValueTest::IsNull => value.is_null(),
+            _ if value.is_null() => return self.is_negated && !self.rejects_null,
+            ValueTest::Is(expected) => *value == Datum::Bool(expected),
+            ValueTest::OneOf | ValueTest::InArray => orders.any(|own| own.is_eq()),
+            ValueTest::Edge(edge) => {
+                orders.any(|own| if own.is_eq() { edge.is_inclusive } else { own.is_gt() == edge.is_lower })
+            }
+        };
+        holds != self.is_negated
+    }
 }
 
 /// A function from values to an estimate.
@@ -37,6 +76,8 @@ pub(super) enum Formula {
     StartsWith(Arc<Distribution>),
     /// The share of the rows that have the terms which an operator requires.
     Terms(Arc<TermCounts>, TermOperator),
+    /// The share of the sampled rows that pass all tests.
+    Joint(Arc<Combinations>, Vec<ColumnTest>),
     /// 1 for true, and 0 for false and NULL.
     Truth,
     /// The value of a count.
@@ -50,7 +91,8 @@ pub(super) enum Formula {
 impl Formula {
     /// Returns the estimate, unless it needs a value that is unknown.
     pub(super) fn apply(&self, values: &[Option<Datum>], environment: &dyn Environment) -> Option<f64> {
-        let first = values.first()?.as_ref();
+        // Tests such as IS NULL have no values.
+        let first = if matches!(self, Formula::Joint(..)) { None } else { values.first()?.as_ref() };
         match self {
             Formula::OneOf(column) => values.iter().map(|value| Some(column.equal(value.as_ref()?))).sum(),
             Formula::InArray(column) => {
@@ -74,6 +116,7 @@ impl Formula {
             }
             Formula::StartsWith(column) => Some(with_prefix(column, first?.try_get()?)),
             Formula::Terms(key, operator) => key.share(&index_terms::of_condition(operator, first?, environment)),
+            Formula::Joint(combinations, tests) => joint_share(combinations, tests, values),
             Formula::Truth => Some(if *first? == Datum::Bool(true) { 1.0 } else { 0.0 }),
             Formula::Count => Some(number(first?)?.max(0.0)),
             Formula::Length => Some(elements(first?)?.len() as f64),
@@ -85,6 +128,21 @@ impl Formula {
             }
         }
     }
+}
+
+fn joint_share(combinations: &Combinations, tests: &[ColumnTest], values: &[Option<Datum>]) -> Option<f64> {
+    let values = values.iter().cloned().collect::<Option<Vec<Datum>>>()?;
+    let mut arguments: Vec<&[Datum]> = Vec::new();
+    for test in tests {
+        let own = values.get(test.arguments.clone())?;
+        let list = if test.test == ValueTest::InArray { elements(own.first()?)? } else { own };
+        if list.len() > MAX_LIST_VALUES {
+            return None;
+        }
+        arguments.push(list);
+    }
+    let passes = |combination: &[Datum]| tests.iter().zip(&arguments).all(|(test, own)| test.passes(combination, own));
+    Some(combinations.share(&passes))
 }
 
 fn elements(array: &Datum) -> Option<&[Datum]> {

@@ -138,7 +138,7 @@ impl Estimator<'_> {
 
     /// Returns the number of distinct combinations of values among `input_rows` rows.
     pub fn groups(&self, keys: &[&Expr], input_rows: f64) -> f64 {
-        let mut spreads: Vec<Spread> = keys.iter().map(|key| self.spread(key, Scope::All)).collect();
+        let mut spreads = self.key_spreads(keys);
         spreads.sort_by_key(|spread| spread.source);
         let mut groups = 1.0;
         for of_table in spreads.chunk_by(|a, b| a.source == b.source) {

@@ -16,16 +16,16 @@ const PADDED_SHARE: f64 = 0.1;
 /// The assumed share of the strings with a pattern's prefix that match the rest of it.
 const REST_OF_PATTERN: f64 = 0.2;
 /// The number of rows in which the estimates for a parameter are counted. Smaller differences need no other plan.
-const ROWS_PER_UNIT: f64 = 4.0;
+pub(super) const ROWS_PER_UNIT: f64 = 4.0;
 
 /// A condition on one operand.
 pub(super) struct Restriction<'e> {
-    operand: Operand,
-    check: Check<'e>,
-    polarity: Polarity,
+    pub operand: Operand,
+    pub check: Check<'e>,
+    pub polarity: Polarity,
 }
 
-enum Check<'e> {
+pub(super) enum Check<'e> {
     Is(bool),
     IsNull,
     OneOf(Vec<&'e Expr>),
@@ -39,7 +39,7 @@ enum Check<'e> {
 }
 
 #[derive(Clone, Copy, PartialEq)]
-enum Polarity {
+pub(super) enum Polarity {
     /// The rows that pass the check.
     Passing,
     /// The rows for which the check is false.
@@ -133,6 +133,12 @@ impl Estimator<'_> {
         let mut share = 1.0;
         while let Some(by_key) = self.take_unique_key(&mut restrictions) {
             share *= by_key;
+        }
+        while restrictions.len() > 1
+            && restrictions.iter().any(|own| !self.sources[own.operand.source].correlated.is_empty())
+            && let Some(joint) = self.take_correlated(&mut restrictions, scope)
+        {
+            share *= joint;
         }
         while let Some(restriction) = restrictions.pop() {
             let operand = &restriction.operand;

@@ -144,3 +144,52 @@ fn parameters_share_a_bucket_if_their_estimates_are_similar() -> Result<()> {
     assert_eq!(shop.buckets("SELECT * FROM orders WHERE id = $1", &[Datum::Int4(1), Datum::Null])?, [0, 0]);
     Ok(())
 }
+
+#[test]
+fn each_kind_of_statistics_object_improves_its_own_estimates() -> Result<()> {
+    // The estimates without a kind, with `ndistinct`, with `dependencies` and with `mcv`.
+    let cases = [
+        ("SELECT * FROM addresses WHERE city = 42 AND country = 4", [20, 20, 200, 200]),
+        ("SELECT * FROM addresses WHERE city IN (41, 42) AND country = 4", [40, 40, 400, 400]),
+        ("SELECT * FROM addresses WHERE city = 42 AND country = 5", [20, 20, 200, 5]),
+        ("SELECT * FROM addresses WHERE city < 20 AND country <= 1", [800, 800, 800, 4000]),
+        ("SELECT * FROM addresses WHERE city < 20 AND country <> 0", [3600, 3600, 3600, 2000]),
+        ("SELECT * FROM addresses WHERE country = 4 AND floor = 1", [400, 400, 400, 400]),
+        ("SELECT * FROM addresses WHERE city = $1 AND country = $2", [20, 20, 200, 20]),
+        ("SELECT city, country FROM addresses GROUP BY 1, 2", [1000, 100, 1000, 1000]),
+        ("SELECT DISTINCT city, country, floor FROM addresses", [5000, 500, 5000, 5000]),
+    ];
+    let mut wrong = Vec::new();
+    for (position, kinds) in ["", "d", "f", "m"].into_iter().enumerate() {
+        let shop = Shop::with_addresses(kinds);
+        for (text, rows) in cases {
+            let estimate = shop.rows(&shop.bind(text)?);
+            if !(0.5..=2.0).contains(&(estimate / f64::from(rows[position]))) {
+                wrong.push(format!("{text} with '{kinds}': {estimate} rows, not {}", rows[position]));
+            }
+        }
+    }
+    assert!(wrong.is_empty(), "{wrong:#?}");
+    Ok(())
+}
+
+#[test]
+fn statistics_objects_have_no_effect_behind_a_barrier() -> Result<()> {
+    let text = "SELECT * FROM addresses WHERE city = 42 AND country = 4";
+    let estimate = |kinds: &str| -> Result<f64> {
+        let shop = Shop::with_addresses(kinds);
+        let mut plan = shop.bind(text)?;
+        plan.accesses[0].is_barrier = true;
+        Ok(shop.rows(&plan))
+    };
+    assert_eq!(estimate("dfm")?, estimate("")?);
+    Ok(())
+}
+
+#[test]
+fn a_combination_that_never_occurs_has_its_own_bucket() -> Result<()> {
+    let text = "SELECT * FROM addresses WHERE city = 42 AND country = $1";
+    let buckets = Shop::with_addresses("m").buckets(text, &[4, 5].map(Datum::Int4))?;
+    assert_ne!(buckets[0], buckets[1]);
+    Ok(())
+}

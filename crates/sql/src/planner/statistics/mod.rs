@@ -4,12 +4,14 @@
 //! an expression, such as the key of an index, therefore have the same kind of [`Distribution`].
 
 mod budget;
+mod combinations;
 mod distribution;
 mod results;
 mod sample;
 mod scale;
 mod term_counts;
 
+pub(super) use combinations::Combinations;
 pub use distribution::Distribution;
 pub(super) use distribution::order;
 pub(super) use sample::Matches;
@@ -33,6 +35,21 @@ pub struct TableStatistics {
     pub rows: f64,
     /// A sample, which can date from a time when the table had another size.
     pub sample: Option<Arc<TableSample>>,
+    /// The table's statistics objects.
+    pub correlated: Vec<CorrelatedColumns>,
+}
+
+/// The columns of a statistics object, and the estimates for which the planner considers them together.
+#[derive(Clone, Debug)]
+pub struct CorrelatedColumns {
+    /// The indexes of the columns, in ascending order.
+    pub columns: Vec<usize>,
+    /// True for the number of groups.
+    pub has_ndistinct: bool,
+    /// True for equalities, whatever their values.
+    pub has_dependencies: bool,
+    /// True for comparisons with known values.
+    pub has_mcv: bool,
 }
 
 /// Gives all tables the same statistics.

@@ -2,6 +2,7 @@
 //!
 //! Invariant: the entries of all samples together, with their keys, take at most [`MAX_TOTAL_BYTES`].
 
+use super::combinations::Combinations;
 use super::distribution::Distribution;
 use super::term_counts::TermCounts;
 use crate::algebra::Expr;
@@ -42,6 +43,18 @@ impl Measured for (Expr, u32) {
 impl Measured for Vec<Datum> {
     fn bytes(&self) -> usize {
         self.iter().map(Datum::memory_size).sum()
+    }
+}
+
+impl Measured for Vec<usize> {
+    fn bytes(&self) -> usize {
+        size_of_val(self.as_slice())
+    }
+}
+
+impl Measured for Combinations {
+    fn bytes(&self) -> usize {
+        self.memory_size()
     }
 }
 

@@ -8,10 +8,11 @@
 //! - An evaluation has a budget, and the size of its results is limited. It covers fewer rows to stay within both.
 
 use super::budget::BudgetedEnvironment;
+use super::combinations::Combinations;
 use super::distribution::Distribution;
 use super::results::{Measured, Results};
 use super::term_counts::TermCounts;
-use crate::algebra::{ColumnId, Expr};
+use crate::algebra::{ColumnId, Expr, Table};
 use crate::eval::evaluate_rows;
 use crate::functions::Environment;
 use crate::functions::index_terms::TermKind;
@@ -79,6 +80,8 @@ pub struct TableSample {
     term_counts: Results<TermCounts>,
     /// By the condition and the OID of the other table.
     pairs: Results<Matches, (Expr, u32)>,
+    /// By the indexes of the columns.
+    combinations: Results<Combinations, Vec<usize>>,
 }
 
 impl fmt::Debug for TableSample {
@@ -99,6 +102,7 @@ impl TableSample {
             distributions: Results::new(),
             term_counts: Results::new(),
             pairs: Results::new(),
+            combinations: Results::new(),
         }
     }
 
@@ -154,6 +158,14 @@ impl TableSample {
     ) -> Option<Arc<TermCounts>> {
         let count = || TermCounts::new(&self.values(key, environment)?, kind, self.table_rows);
         self.term_counts.get_or_compute(key, &count, &|| is_running(environment))
+    }
+
+    /// Returns the joint distribution of the columns with these indexes.
+    pub(in crate::planner) fn combinations(&self, indexes: &[usize], table: &Table) -> Option<Arc<Combinations>> {
+        let read = |index: &usize| self.rows.column(*index, &table.columns.get(*index)?.ty, self.rows.count());
+        let summarize = || Combinations::new(&indexes.iter().map(read).collect::<Option<Vec<_>>>()?, self.table_rows);
+        let key: Vec<usize> = indexes.to_vec();
+        self.combinations.get_or_compute(&key, &summarize, &|| true)
     }
 
     fn summarize(&self, values: &[Datum], distinct: Option<f64>) -> Distribution {

@@ -65,7 +65,8 @@ impl Statistics for Scope<'_> {
         let mut random = random_for(self, table.oid);
         let rows = *random.pick(&SIZES);
         let has_sample = rows > 0.0 && heap.rows().next().is_some() && random.chance(30);
-        TableStatistics { rows, sample: has_sample.then(|| Arc::new(TableSample::of_rows(heap.to_rows(), rows))) }
+        let sample = has_sample.then(|| Arc::new(TableSample::of_rows(heap.to_rows(), rows)));
+        TableStatistics { rows, sample, correlated: Vec::new() }
     }
 }
 

@@ -79,6 +79,37 @@ fn estimates_follow_the_changes_through_another_node() -> io::Result<()> {
     Ok(())
 }
 
+#[track_caller]
+fn assert_estimate(client: &mut Client, query: &str, expected: f64) {
+    let estimate = estimate(client, query);
+    assert!((0.5..2.0).contains(&(estimate / expected)), "{query}: {estimate} rows, not {expected}");
+}
+
+#[test]
+fn a_statistics_object_corrects_the_estimates_of_another_node() -> io::Result<()> {
+    const GROUPS: &str = "SELECT a, b FROM t GROUP BY a, b";
+    // Unlike the batch executor, the row executor does not test conditions together by itself.
+    const FILTER: &str = "SELECT * FROM t WHERE a = 7 AND b = '7' FOR UPDATE";
+    let cluster = Cluster::start(3);
+    cluster.wait_for_default_groups()?;
+    let writer = &mut connect(cluster.node(1));
+    run(writer, "CREATE TABLE t (id int PRIMARY KEY, unused int, a int, b text) WITH (fragments = 3)");
+    run(writer, "ALTER TABLE t DROP COLUMN unused");
+    run(writer, "INSERT INTO t SELECT g, g % 20, (g % 20)::text FROM generate_series(1, 4000) g");
+    run(writer, "CREATE STATISTICS pair ON a, b FROM t");
+    run(writer, "CREATE INDEX ON t (a, b)");
+    let reader = &mut connect(cluster.node(2));
+    run(reader, "ANALYZE t");
+    assert_estimate(reader, GROUPS, 20.0);
+    assert_estimate(reader, FILTER, 200.0);
+
+    run(reader, "ALTER STATISTICS pair SET STATISTICS 0");
+    run(reader, "ANALYZE t");
+    assert_estimate(reader, GROUPS, 400.0);
+    assert_estimate(reader, FILTER, 10.0);
+    Ok(())
+}
+
 #[test]
 fn a_table_in_an_external_database_is_sampled_up_to_its_end() {
     let postgres = PostgreSql::start();
