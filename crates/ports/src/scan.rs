@@ -36,6 +36,15 @@ impl KeyRange {
         KeyRange { lower: Bound::Included(values.clone()), upper: Bound::Included(values) }
     }
 
+    /// Returns the range of the entries that start with `prefix`, and whose further keys are within this range.
+    pub fn with_prefix(&self, prefix: &[Value]) -> Self {
+        let extend = |bound: &Bound<Vec<Value>>| match bound {
+            Bound::Unbounded if !prefix.is_empty() => Bound::Included(prefix.to_vec()),
+            bound => bound.as_ref().map(|suffix| [prefix, suffix.as_slice()].concat()),
+        };
+        KeyRange { lower: extend(&self.lower), upper: extend(&self.upper) }
+    }
+
     /// Returns the key, if the range has exactly one key of this length.
     pub fn only_key(&self, length: usize) -> Option<&[Value]> {
         let Bound::Included(key) = &self.lower else { return None };

@@ -1,6 +1,6 @@
 //! A scan of many key ranges in the fragments that a table has at one site. Another node needs only one request for it.
 //!
-//! Invariant: it returns the same rows as one scan for each range.
+//! Invariant: it returns the same rows as one scan for each range, apart from those that a [`SkipScan`] lets it omit.
 
 use super::row_stream::{RowChunk, RowStream};
 use crate::replica::Replica;
@@ -46,6 +46,19 @@ pub struct RangeScan {
     /// The number of rows after which each range may end. Release 0.5.0 lacks it, so it is sent apart from the rest.
     #[serde(skip)]
     pub rows_per_range: Option<usize>,
+    /// Present only if each sequence is [`KeyRange::ALL`] in ascending order. It is also sent apart from the rest.
+    #[serde(skip)]
+    pub skip_scan: Option<SkipScan>,
+}
+
+/// Narrows the scan of a whole B-tree to some ranges for each value of its first key. A site may return further
+/// entries, and one of release 0.5.0 returns all.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct SkipScan {
+    /// The position of the first key in `Table::columns`.
+    pub column: usize,
+    /// Disjoint ranges of the further keys.
+    pub suffixes: Vec<KeyRange>,
 }
 
 /// Ranges of one fragment, which are read in turn.

@@ -37,6 +37,9 @@ pub trait Placements {
 
     /// Returns the number of leading keys of an index whose values a global index can locate, if it has one.
     fn global_keys(&self, table: &Table, index: &Index) -> Option<usize>;
+
+    /// Returns true if the sites of a table can skip from one value of an index's first key to the next.
+    fn supports_skip_scan(&self, table: &Table) -> bool;
 }
 
 /// Where the rows of a table are, as seen from the node that runs the plan.
@@ -69,6 +72,10 @@ impl Placements for Placement {
 
     fn global_keys(&self, _table: &Table, _index: &Index) -> Option<usize> {
         None
+    }
+
+    fn supports_skip_scan(&self, _table: &Table) -> bool {
+        matches!(self.location, Location::Local | Location::Remote)
     }
 }
 

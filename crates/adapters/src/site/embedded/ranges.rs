@@ -2,9 +2,10 @@
 
 use super::segments::scan_plan;
 use atoll_model::{ColumnMask, Result, Row, Value};
-use atoll_ports::site::{KeyRange, RangeScan, RowChunk, ScanRequest};
+use atoll_ports::site::{KeyRange, RangeScan, RowChunk, ScanRequest, SkipScan};
 use atoll_storage::View;
 use atoll_storage::rows::{DecodedRows, TableCodec};
+use std::ops::Bound;
 use std::sync::Arc;
 
 /// The most ranges of a sequence that pass through the range cache. A longer list rarely repeats. Caching its ranges
@@ -13,6 +14,9 @@ const MAX_CACHED_RANGES: usize = 32;
 
 /// The number of ranges from which a sequence is read in one pass, if its view and its index allow that.
 const MIN_RANGES_OF_PASS: usize = 8;
+
+/// The number of ranges after which a skip scan reads all remaining entries.
+const MAX_SKIP_SCAN_RANGES: usize = 4096;
 
 /// Returns full batches, however few rows each range has.
 pub(super) struct SequenceScan {
@@ -58,6 +62,9 @@ impl SequenceScan {
         if self.current.is_some() {
             return Ok(self.current.take());
         }
+        if let Some(skip_scan) = self.scan.skip_scan.take() {
+            self.rest = self.find_ranges(&skip_scan)?.into_iter();
+        }
         if std::mem::take(&mut self.tries_one_pass)
             && let Some(rows) = self.start_one_pass()?
         {
@@ -67,6 +74,28 @@ impl SequenceScan {
         let mut rows = self.codec.scan_rows(&self.view, self.fragment, &scan_plan(self.scan.request(range)))?;
         rows.set_needed(self.needed);
         Ok(Some(rows))
+    }
+
+    /// Seeks each value of the first key, and returns the ranges of a skip scan for those values.
+    fn find_ranges(&self, skip_scan: &SkipScan) -> Result<Vec<KeyRange>> {
+        let mut ranges = Vec::new();
+        let mut rest = KeyRange::ALL;
+        while ranges.len() < MAX_SKIP_SCAN_RANGES {
+            let plan = scan_plan(ScanRequest {
+                columns: vec![skip_scan.column],
+                index: self.scan.index,
+                range: rest,
+                reverse: false,
+                limit: Some(1),
+                batch_size: 1,
+            });
+            let batches = self.codec.scan_rows(&self.view, self.fragment, &plan)?.collect::<Result<Vec<Vec<Row>>>>()?;
+            let Some(prefix) = batches.into_iter().flatten().next() else { return Ok(ranges) };
+            ranges.extend(skip_scan.suffixes.iter().map(|suffix| suffix.with_prefix(&prefix)));
+            rest = KeyRange { lower: Bound::Excluded(prefix), upper: Bound::Unbounded };
+        }
+        ranges.push(rest);
+        Ok(ranges)
     }
 
     /// Starts one scan that replaces those of all ranges.

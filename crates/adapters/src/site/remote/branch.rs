@@ -10,6 +10,7 @@ use super::locked_rows::{LockedRowCache, MAX_CACHED_ROWS};
 use super::scan::Scan;
 use super::wire::{
     BranchStatus, Command, Definition, FIRST_ROWS_VERSION, Outcome, RELEASE_VERSION, ReplicaRef, Request,
+    SKIP_SCAN_VERSION,
 };
 use crate::site::build_time::BuildTime;
 use crate::site::clock::Clock;
@@ -481,13 +482,17 @@ impl EmbeddedReads for RemoteBranch {
         self.start_scan(replica, request, Request::ScanRows).map(Scan::chunks)
     }
 
-    fn scan_ranges(&self, replica: &Replica, scan: RangeScan) -> Result<RowStream> {
+    fn scan_ranges(&self, replica: &Replica, mut scan: RangeScan) -> Result<RowStream> {
         let table = self.numbered_definition(replica);
         let RangeScan { batch_size, may_stop_early, rows_per_range, .. } = scan;
         let replica_ref = table.replica_ref(replica, &self.node.peer);
-        let request = match rows_per_range.filter(|_| self.node.peer.protocol_version() >= FIRST_ROWS_VERSION) {
-            Some(rows) => Request::ScanFirstRows(replica_ref, Box::new(scan), rows),
-            None => Request::ScanRanges(replica_ref, Box::new(scan)),
+        let version = self.node.peer.protocol_version();
+        let request = if let Some(skip_scan) = scan.skip_scan.take().filter(|_| version >= SKIP_SCAN_VERSION) {
+            Request::SkipScan(replica_ref, Box::new(scan), skip_scan)
+        } else if let Some(rows) = rows_per_range.filter(|_| version >= FIRST_ROWS_VERSION) {
+            Request::ScanFirstRows(replica_ref, Box::new(scan), rows)
+        } else {
+            Request::ScanRanges(replica_ref, Box::new(scan))
         };
         let number = self.stream.enqueue_request(request)?;
         let mut scan = Scan::new(self.stream.clone(), number, vec![table], Some(batch_size));

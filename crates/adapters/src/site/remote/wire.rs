@@ -19,7 +19,7 @@ use atoll_ports::group::{Blob, LogRequest, MemberId, PhysicalRequest, ResolveReq
 use atoll_ports::query::{SiteExpr, SiteQuery};
 use atoll_ports::site::{
     BranchOptions, CommitTiming, GuardedInsert, IndexStep, KeyRange, LockMode, LockWait, PreparedName, RangeScan,
-    RowChange, ScanRequest, StepAction,
+    RowChange, ScanRequest, SkipScan, StepAction,
 };
 use atoll_ports::statistics::SampleEffort;
 use atoll_ports::work::WorkCounts;
@@ -44,6 +44,9 @@ pub(super) const ROWS_READ_VERSION: u16 = 13;
 
 /// The first version with [`Request::ScanFirstRows`].
 pub(super) const FIRST_ROWS_VERSION: u16 = 13;
+
+/// The first version with [`Request::SkipScan`].
+pub(super) const SKIP_SCAN_VERSION: u16 = 13;
 
 /// The version in every [`SenderHeader`].
 pub(super) const MIN_VERSION: u16 = 2;
@@ -206,6 +209,8 @@ pub(super) enum Request<'a> {
     IndexStep(ReplicaRef, IndexId, IndexStep),
     /// Like [`Request::ScanRanges`], with [`RangeScan::rows_per_range`].
     ScanFirstRows(ReplicaRef, Box<RangeScan>, usize),
+    /// Like [`Request::ScanRanges`], with [`RangeScan::skip_scan`].
+    SkipScan(ReplicaRef, Box<RangeScan>, SkipScan),
 }
 
 impl Request<'_> {

@@ -164,4 +164,9 @@ impl Placements for Sites<'_> {
         let (Source::Table(table) | Source::Fragment(table, _)) = self.plan.source(table).ok()? else { return None };
         self.plan.global_keys(table, index).map(|(_, keys)| keys)
     }
+
+    fn supports_skip_scan(&self, table: &algebra::Table) -> bool {
+        let Ok(Source::Table(table) | Source::Fragment(table, _)) = self.plan.source(table) else { return false };
+        table.leaderless().is_none() && is_embedded(&self.plan.catalog, table)
+    }
 }

@@ -115,11 +115,10 @@ impl Prefixes {
 
     /// Returns the ranges in which the next key is within some bounds.
     fn bounded(self, lower: &Bound<Value>, upper: &Bound<Value>, is_exact: bool) -> Ranges {
-        let range = |prefix: &Vec<Value>| KeyRange {
-            lower: within(prefix, lower.as_ref().map(std::slice::from_ref)),
-            upper: within(prefix, upper.as_ref().map(std::slice::from_ref)),
-        };
-        Ranges { list: self.list.iter().map(range).collect(), equalities: self.equalities, is_bounded: true, is_exact }
+        let key = |value: &Value| vec![value.clone()];
+        let suffix = KeyRange { lower: lower.as_ref().map(key), upper: upper.as_ref().map(key) };
+        let list = self.list.iter().map(|prefix| suffix.with_prefix(prefix)).collect();
+        Ranges { list, equalities: self.equalities, is_bounded: true, is_exact }
     }
 }
 
@@ -245,14 +244,6 @@ impl Restrictions<'_> {
 
 fn extended(prefix: &[Value], value: &Value) -> Vec<Value> {
     [prefix, std::slice::from_ref(value)].concat()
-}
-
-/// Returns a bound on the keys after a prefix as a bound on whole keys.
-pub(super) fn within(prefix: &[Value], bound: Bound<&[Value]>) -> Bound<Vec<Value>> {
-    match bound {
-        Bound::Unbounded if !prefix.is_empty() => Bound::Included(prefix.to_vec()),
-        bound => bound.map(|suffix| [prefix, suffix].concat()),
-    }
 }
 
 /// Returns true if `next` has the entries of one integer, and `earlier` ends with those of the integer before it.

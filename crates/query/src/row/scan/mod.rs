@@ -1,6 +1,6 @@
 //! Table scans of the row executor, along the path that the planner has chosen.
 //!
-//! `route` finds the fragments and the key ranges of one run, with `key_ranges`. Some paths first need one of the
+//! `route` finds the fragments and the key ranges of one run, with `key_ranges`. An intersection first needs
 //! `searches`, and `locate` asks global indexes. In a cluster, `range_sets` turns the ranges at each site into one part.
 //! `distant` holds back the parts in other regions. `reader` reads each part, and this file combines the parts: in
 //! turn, merged into an order, or as a union.
@@ -142,8 +142,9 @@ impl TableScan {
             && route.order.is_none()
             && expected_rows.is_none();
         // A local scan of whole fragments gains nothing, and keeps their order.
-        let combines = route.ranges.len() > 1
-            && (is_remote || is_long_list || (route.uses_key && cx.is_sharded(&stored.table)))
+        let prefers_sets =
+            route.ranges.len() > 1 && (is_remote || is_long_list || (route.uses_key && cx.is_sharded(&stored.table)));
+        let combines = (prefers_sets || route.skip_scan.is_some())
             && !route.order.is_some_and(ScanOrder::is_mixed)
             && cx.can_combine_ranges(&stored.table);
         let has_request_per_range = is_remote && !combines;
@@ -225,6 +226,7 @@ impl TableScan {
             mixed: order.filter(|_| is_mixed).map(|order| (route.fixed_columns, order.fixed_keys)),
             reverse: order.is_some_and(ScanOrder::is_backward) || route.range_limit.is_some_and(|own| own.is_backward),
             rows_per_range: route.range_limit.map(|limit| limit.rows),
+            skip_scan: route.skip_scan,
             batch_size,
             may_stop_early: expected_rows.is_some_and(|rows| rows < MAX_BATCH_ROWS),
         };
@@ -296,7 +298,7 @@ impl TableScan {
         if let Some(search) = self.search.take() {
             let (search, fragments) = *search;
             for fragment in fragments {
-                self.parts.push_back(Box::pin(search.run(&self.reader, fragment)).await?);
+                self.parts.push_back(Box::pin(searches::intersect(&self.reader, fragment, &search)).await?);
             }
         }
         if std::mem::take(&mut self.combines) {

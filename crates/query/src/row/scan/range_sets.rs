@@ -8,7 +8,7 @@ use atoll_ports::site::RangeSequence;
 use std::collections::VecDeque;
 
 /// Maximum number of ranges in one request.
-const MAX_RANGES: usize = 4096;
+pub(super) const MAX_RANGES: usize = 4096;
 
 /// The parts that become one.
 struct Combined {
@@ -69,8 +69,8 @@ pub(super) fn skipping(reader: &Reader, part: Part, skipped_rows: usize) -> Part
 impl Combined {
     fn into_part(mut self, reader: &Reader, needs_positions: bool) -> Part {
         let position = self.sequences[0].position as usize;
-        // Only a set keeps another node from reading ahead, which would search a graph again.
-        if self.ranges == 1 && !reader.is_by_distance {
+        // Only a set keeps another node from reading ahead, which would search a graph again. Only a set can skip.
+        if self.ranges == 1 && !reader.is_by_distance && reader.skip_scan.is_none() {
             let only = self.sequences.swap_remove(0);
             return Part::of_ranges(position, self.index, only.ranges.into());
         }

@@ -10,7 +10,7 @@ use crate::{row_id, rows};
 use atoll_model::{ColumnMask, IndexId, Result, Row, SiteId, Value};
 use atoll_ports::cluster::FragmentRef;
 use atoll_ports::counters::Subject;
-use atoll_ports::site::{KeyRange, RangeScan, RangeSequence, RowChunk, RowStream, ScanRequest};
+use atoll_ports::site::{KeyRange, RangeScan, RangeSequence, RowChunk, RowStream, ScanRequest, SkipScan};
 use atoll_sql::eval::{RowId, StoredRow};
 use futures::{FutureExt, TryStreamExt};
 use std::collections::VecDeque;
@@ -148,6 +148,8 @@ pub(super) struct Reader {
     pub reverse: bool,
     /// See [`RangeScan::rows_per_range`].
     pub rows_per_range: Option<usize>,
+    /// See [`RangeScan::skip_scan`].
+    pub skip_scan: Option<Box<SkipScan>>,
     pub batch_size: usize,
     /// True if the first batch of each part will probably suffice.
     pub may_stop_early: bool,
@@ -269,6 +271,7 @@ impl Reader {
             max_batch_size: MAX_BATCH_ROWS,
             may_stop_early: self.may_stop_early,
             rows_per_range: self.rows_per_range,
+            skip_scan: self.skip_scan.as_deref().cloned(),
         };
         if let subject @ Subject::Index(..) = self.subject(index) {
             self.source.txn.counters().add_scans(subject, scan.range_count() as u64, 0);

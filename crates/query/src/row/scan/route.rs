@@ -5,12 +5,13 @@
 
 use super::key_ranges::{self, Domains, Ranges, Restrictions, domains};
 use super::locate::fixed_values;
+use super::range_sets::MAX_RANGES;
 use super::reader::Part;
 use super::searches::Search;
 use crate::row::reads::row_source::ScanContext;
 use crate::row::tables::stored_table::StoredTable;
 use atoll_model::{ColumnId, Domain, Fragmentation, IndexId, Table, Value};
-use atoll_ports::site::KeyRange;
+use atoll_ports::site::{KeyRange, SkipScan};
 use atoll_sql::algebra::{Access, Index, IndexKind, IndexRead, Order, Path, ScanOrder};
 use atoll_sql::eval::{Restriction, ScanRequest, TableSize};
 use std::collections::VecDeque;
@@ -38,6 +39,8 @@ pub(super) struct Route<'r> {
     pub ranges: Vec<(usize, Option<IndexId>, KeyRange)>,
     /// The search that finds further ranges, and the fragments in which it runs.
     pub search: Option<Box<(Search, Vec<usize>)>>,
+    /// Present if the sites narrow the ranges, each of which is a whole B-tree.
+    pub skip_scan: Option<Box<SkipScan>>,
     pub path: Option<&'r Path>,
     /// See [`TableRows::exact_path`](atoll_sql::eval::TableRows::exact_path).
     pub exact_path: Option<usize>,
@@ -240,10 +243,15 @@ impl<'r> Router<'_, 'r> {
                 route.ranges = self.place_read(*read, ranges, &self.fragments, may_join);
             }
             Access::Skip(read) => {
-                let position = self.stored.position(self.index(*read).keys[0].column);
-                let search =
-                    Search::Skip { index: self.id(*read), position, suffixes: self.ranges(*read, &[], 1)?.list };
-                route.search = Some(Box::new((search, self.fragments.clone())));
+                let column = self.stored.position(self.index(*read).keys[0].column);
+                let suffixes = self.ranges(*read, &[], 1)?.list;
+                if suffixes.len() > MAX_RANGES {
+                    return None;
+                }
+                if !suffixes.is_empty() {
+                    route.ranges = self.place(self.id(*read), vec![KeyRange::ALL], &[], &self.fragments);
+                    route.skip_scan = Some(Box::new(SkipScan { column, suffixes }));
+                }
             }
             Access::Ranges(reads) => {
                 let mut all = Vec::new();
@@ -272,7 +280,7 @@ impl<'r> Router<'_, 'r> {
             }
             Access::Intersection(reads) => {
                 let indexes = reads.iter().map(|read| Some((self.id(*read), self.ranges(*read, &[], 0)?.list)));
-                let search = Search::Intersection(indexes.collect::<Option<_>>()?);
+                let search = indexes.collect::<Option<Search>>()?;
                 route.search = Some(Box::new((search, self.fragments.clone())));
             }
         }

@@ -1,8 +1,7 @@
-//! The paths that must read an index before they know their key ranges.
+//! Intersects indexes. Such a path must read them before it knows its key ranges.
 //!
 //! Invariant: a search takes bounded memory. At its limit, it returns wider ranges.
 
-use super::key_ranges::within;
 use super::reader::{Part, Reader};
 use crate::row::buffers::change::compare_keys;
 use crate::row::buffers::usage::Usage;
@@ -11,59 +10,21 @@ use atoll_model::{ColumnMask, IndexId, Result, Row};
 use atoll_ports::site::{KeyRange, ScanRequest};
 use atoll_sql::eval::RowId;
 use futures::TryStreamExt;
-use std::collections::{HashSet, VecDeque};
-use std::ops::Bound;
+use std::collections::HashSet;
 
-/// Maximum number of ranges in a fragment for the values of a skipped key.
-const MAX_SKIPPED_RANGES: usize = 4096;
 /// Maximum size of the primary keys that are read from one index of an intersection.
 const MAX_KEY_BYTES: usize = 16 << 20;
 const KEY_BATCH_ROWS: usize = 1024;
 
-/// Finds the ranges of a fragment.
-pub(super) enum Search {
-    /// Each value of the first key, which has this position, followed by each of the ranges of the further keys.
-    Skip { index: Option<IndexId>, position: usize, suffixes: Vec<KeyRange> },
-    /// The rows that have an entry in the ranges of every index.
-    Intersection(Vec<(Option<IndexId>, Vec<KeyRange>)>),
-}
+/// The indexes of an intersection, each with its ranges.
+pub(super) type Search = Vec<(Option<IndexId>, Vec<KeyRange>)>;
 
-impl Search {
-    pub async fn run(&self, reader: &Reader, fragment: usize) -> Result<Part> {
-        match self {
-            Search::Skip { index, position, suffixes } => skip(reader, fragment, *index, *position, suffixes).await,
-            Search::Intersection(indexes) => intersect(reader, fragment, indexes).await,
-        }
-    }
-}
-
-async fn skip(
+/// Finds the rows of a fragment that have an entry in the ranges of every index.
+pub(super) async fn intersect(
     reader: &Reader,
     fragment: usize,
-    index: Option<IndexId>,
-    position: usize,
-    suffixes: &[KeyRange],
+    indexes: &[(Option<IndexId>, Vec<KeyRange>)],
 ) -> Result<Part> {
-    let mut ranges = VecDeque::new();
-    let mut rest = KeyRange::ALL;
-    while !suffixes.is_empty() {
-        if ranges.len() >= MAX_SKIPPED_RANGES {
-            ranges.push_back(rest);
-            break;
-        }
-        let request =
-            ScanRequest { columns: vec![position], index, range: rest, reverse: false, limit: Some(1), batch_size: 1 };
-        let mut first = Vec::new();
-        read(reader, fragment, request, &mut first, &mut Usage::default()).await?;
-        let Some(prefix) = first.pop() else { break };
-        let bound = |suffix: &Bound<Row>| within(&prefix, suffix.as_ref().map(Vec::as_slice));
-        ranges.extend(suffixes.iter().map(|own| KeyRange { lower: bound(&own.lower), upper: bound(&own.upper) }));
-        rest = KeyRange { lower: Bound::Excluded(prefix), upper: Bound::Unbounded };
-    }
-    Ok(Part::of_ranges(fragment, index, ranges))
-}
-
-async fn intersect(reader: &Reader, fragment: usize, indexes: &[(Option<IndexId>, Vec<KeyRange>)]) -> Result<Part> {
     let mut common: Option<Vec<Row>> = None;
     for (index, ranges) in indexes {
         let Some(mut keys) = primary_keys(reader, fragment, *index, ranges).await? else { continue };

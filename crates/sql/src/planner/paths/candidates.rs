@@ -229,7 +229,7 @@ impl<'c> Candidates<'c> {
         let is_bytewise = index.keys.iter().all(|key| key.column == key.sort_column);
         let second = index.keys.get(1).filter(|_| is_bytewise)?;
         let is_bounded = reader.bounds.iter().any(|bound| second.serves(bound.column, bound.kind.search()));
-        if !is_bounded || reader.is_small() || reader.placement.location != Location::Local {
+        if !is_bounded || reader.is_small() || !reader.p.inputs.placements.supports_skip_scan(&reader.scan.table) {
             return None;
         }
         let first = index.leading_column()?;

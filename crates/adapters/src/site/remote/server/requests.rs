@@ -132,6 +132,7 @@ pub(super) async fn handle_branch_request(
         | Request::ScanRows(..)
         | Request::ScanRanges(..)
         | Request::ScanFirstRows(..)
+        | Request::SkipScan(..)
         | Request::Query(_)
         | Request::ShareViews(..)
         | Request::Call(_)

@@ -211,6 +211,7 @@ impl StreamSession {
                     | Request::ScanRows(..)
                     | Request::ScanRanges(..)
                     | Request::ScanFirstRows(..)
+                    | Request::SkipScan(..)
                     | Request::Query(_),
                 ) => {
                     return scan::write_error(*number, &error, &mut self.out);
@@ -301,6 +302,10 @@ impl StreamSession {
             Command::Request(number, Request::ScanFirstRows(replica_ref, mut request, rows)) => {
                 probes::rare("remote branch: a scan reads the first rows of each range");
                 request.rows_per_range = Some(rows);
+                self.scan_ranges(number, replica_ref, *request).await?;
+            }
+            Command::Request(number, Request::SkipScan(replica_ref, mut request, skip_scan)) => {
+                request.skip_scan = Some(skip_scan);
                 self.scan_ranges(number, replica_ref, *request).await?;
             }
             Command::Request(number, Request::Query(query)) => {

@@ -233,6 +233,57 @@ fn parents_with_many_children_share_a_request_for_the_first_ones() -> TestResult
 }
 
 #[test]
+fn skip_scans_take_one_request_for_each_node() -> TestResult {
+    /// The first key of each index has about 20 values. One of the kinds is NULL.
+    const EVENTS: &str = "
+        CREATE TABLE events (source int, id int, kind int, at int, PRIMARY KEY (source, id)) $layout;
+        INSERT INTO events SELECT g % 20, g, nullif(g % 19, 0), g FROM generate_series(1, 12000) g;
+        CREATE INDEX ON events (kind, at);
+        ANALYZE events";
+    const BY_INDEX: &str = "SELECT id FROM events WHERE at IN (37, 38) ORDER BY id";
+    const BY_KEY: &str = "SELECT at FROM events WHERE id BETWEEN 37 AND 38 ORDER BY at";
+    let cluster = Cluster::start(3);
+    cluster.wait_for_default_groups()?;
+    for (schema, layout) in [("plain", ""), ("sharded", "WITH (fragments = 6)")] {
+        let owner = &mut connect(cluster.node(1));
+        settled(owner, &format!("CREATE SCHEMA {schema}; SET search_path = {schema}"));
+        settled(owner, &EVENTS.replace("$layout", layout));
+        for node in 1..=3 {
+            let client = &mut connect(cluster.node(node));
+            run(client, &format!("SET search_path = {schema}; SET atoll.executor = rows"));
+            run(client, "SET atoll.local_reads = off; SET atoll.relay = off");
+            for sql in [BY_INDEX, BY_KEY] {
+                assert_eq!(settled(client, sql), ["37", "38"], "{sql}");
+                await_work(&cluster, client, sql, |work| work.requests <= 3 && work.rows_read <= 1000)?;
+            }
+
+            // The transaction's own rows have new values in the first keys.
+            for level in ["READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE"] {
+                run(client, &format!("BEGIN ISOLATION LEVEL {level}"));
+                run(client, "DELETE FROM events WHERE at = 37; INSERT INTO events VALUES (99, 37, 99, 38)");
+                assert_eq!(rows(client, BY_INDEX), ["37", "38"], "{level}");
+                assert_eq!(rows(client, BY_KEY), ["38", "38"], "{level}");
+                run(client, "ROLLBACK");
+            }
+        }
+
+        // Each transaction inserts a row that the other has searched for, with a kind that neither has seen.
+        let other = &mut connect(cluster.node(2));
+        run(other, &format!("SET search_path = {schema}"));
+        for client in [&mut *owner, &mut *other] {
+            run(client, "SET atoll.executor = rows; SET atoll.relay = off");
+            run(client, "BEGIN ISOLATION LEVEL SERIALIZABLE");
+            assert!(rows(client, "SELECT id FROM events WHERE at = 0").is_empty());
+        }
+        let first = owner.query("INSERT INTO events VALUES (50, 0, 50, 0); COMMIT").err();
+        let second = other.query("INSERT INTO events VALUES (60, 0, 60, 0); COMMIT").err();
+        let error = first.or(second).expect("one of the transactions should fail");
+        assert_eq!(error.sqlstate(), Some("40001"), "{error}");
+    }
+    Ok(())
+}
+
+#[test]
 #[ignore = "long tier: starts nine nodes"]
 fn queries_take_no_more_steps_on_nine_nodes() -> TestResult {
     let cluster = Cluster::start(9);
