@@ -248,6 +248,9 @@ pub trait Session: Send {
     /// from [`Prepared::columns`] if DDL has committed meanwhile, which otherwise fails the statement.
     fn accept_any_columns(&mut self);
 
+    /// Reports a statement as active again, because the caller continues to read its result after a pause.
+    fn resume_statement(&mut self, prepared: &Prepared);
+
     /// Executes a prepared statement. `params[i]` is NULL or has the type `prepared.param_types[i]`.
     ///
     /// # Errors

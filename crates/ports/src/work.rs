@@ -1,4 +1,4 @@
-//! Counts the rows, requests and round trips of a statement, for EXPLAIN ANALYZE and the progress of DDL.
+//! Counts the rows, requests and round trips of a statement, for EXPLAIN ANALYZE and `atoll.progress`.
 //!
 //! A [`Chain`] follows code that runs in sequence. It is current while that code is polled, so the code that sends a
 //! request needs no argument for it, and does nothing if there is none. A response extends the chain to one round trip
@@ -47,9 +47,15 @@ pub struct Chain {
     /// Common to all forks. Its round trips are those of the [`shared`] work.
     totals: Arc<Mutex<WorkCounts>>,
     round_trips: Arc<AtomicU64>,
+    is_selective: bool,
 }
 
 impl Chain {
+    /// Returns a new chain that does not count the work that is set [`aside`].
+    pub fn selective() -> Chain {
+        Chain { is_selective: true, ..Chain::default() }
+    }
+
     /// Returns the chain of the calling code, if its work is counted.
     pub fn current() -> Option<Chain> {
         CURRENT.with_borrow(Clone::clone)
@@ -58,7 +64,8 @@ impl Chain {
     /// Returns a chain that begins where this one is now, and adds to the same rows and requests.
     #[must_use]
     pub fn fork(&self) -> Chain {
-        Chain { totals: self.totals.clone(), round_trips: Arc::new(AtomicU64::new(self.round_trips())) }
+        let round_trips = Arc::new(AtomicU64::new(self.round_trips()));
+        Chain { totals: self.totals.clone(), round_trips, is_selective: self.is_selective }
     }
 
     /// Returns the length of the chain.
@@ -228,6 +235,31 @@ pub fn within<F: Future>(chain: Option<&Chain>, future: F) -> Either<F, Counted<
     }
 }
 
+/// Hides work from a [selective](Chain::selective) chain, because it does not advance the scans of the statement.
+pub fn aside<F: Future + Unpin>(future: F) -> Aside<F> {
+    Aside(future)
+}
+
+/// The future of [`aside`].
+pub struct Aside<F>(F);
+
+impl<F: Future + Unpin> Future for Aside<F> {
+    type Output = F::Output;
+
+    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<F::Output> {
+        let future = Pin::new(&mut self.get_mut().0);
+        let Some(chain) = CURRENT.with_borrow_mut(|current| current.take_if(|chain| chain.is_selective)) else {
+            return future.poll(context);
+        };
+        let rows = effort::replace_rows_read(0);
+        // After a panic, the guard of the chain restores the outer one.
+        let poll = future.poll(context);
+        effort::replace_rows_read(rows);
+        CURRENT.set(Some(chain));
+        poll
+    }
+}
+
 /// Lets a future run beside others, or in another task. The current chain continues from its end.
 pub fn fork<F: Future>(future: F) -> impl Future<Output = F::Output> {
     // The type is opaque because the compiler cannot prove that a join of `Either`s with borrowed outputs is `Send`.
@@ -242,8 +274,8 @@ pub fn fork<F: Future>(future: F) -> impl Future<Output = F::Output> {
 /// Counts work for which all forks wait, such as taking the statement's snapshot. Whichever fork does that work, its
 /// round trips add to those of the longest.
 pub fn shared<F: Future>(future: F) -> impl Future<Output = F::Output> {
-    let Some(Chain { totals, .. }) = Chain::current() else { return Either::Left(future) };
-    let chain = Chain { totals, round_trips: Arc::default() };
+    let Some(Chain { totals, is_selective, .. }) = Chain::current() else { return Either::Left(future) };
+    let chain = Chain { totals, round_trips: Arc::default(), is_selective };
     Either::Right(Counted { inner: Box::pin(future), chain, ending: Ending::Shared })
 }
 
@@ -295,6 +327,23 @@ mod tests {
             async { future::join(fork(async { shared(requests(&[1])).await }), fork(requests(&[1, 1]))).await };
         chain.count(statement).await;
         assert_eq!([chain.take_report().round_trips, chain.take_report().round_trips], [3, 3]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_selective_chain_omits_the_work_that_is_set_aside() {
+        for (chain, expected) in [(Chain::default(), 112), (Chain::selective(), 101)] {
+            let statement = async {
+                effort::add_rows_read(100);
+                let nested = async {
+                    effort::add_rows_read(10);
+                    requests(&[1]).await;
+                };
+                aside(Box::pin(nested)).await;
+                requests(&[1]).await;
+            };
+            chain.count(statement).await;
+            assert_eq!(chain.take_rows(), expected);
+        }
     }
 
     #[test]

@@ -190,7 +190,12 @@ impl Connection {
                 let message = format!("portal \"{name}\" cannot be run");
                 return Err(Error::new(ErrorKind::NotInPrerequisiteState, message).into());
             }
-            (PortalState::Open(cursor), _) => (StatementKind::from_tag(cursor.tag), Some(cursor)),
+            (PortalState::Open(cursor), statement) => {
+                if let Statement::Prepared(prepared, _) = statement {
+                    self.session.resume_statement(prepared);
+                }
+                (StatementKind::from_tag(cursor.tag), Some(cursor))
+            }
             (PortalState::Bound(_), Statement::Empty) => {
                 backend::bodyless_message(&mut self.channel.out, backend::EMPTY_QUERY);
                 (StatementKind::Other, None)

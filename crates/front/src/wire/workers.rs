@@ -207,6 +207,12 @@ impl OffloadingSession {
         }
     }
 
+    pub(super) fn resume_statement(&mut self, prepared: &Prepared) {
+        if let Some(session) = &mut self.session {
+            session.resume_statement(prepared);
+        }
+    }
+
     pub(super) async fn execute(&mut self, prepared: &Arc<Prepared>, params: Vec<Value>) -> Result<Execution> {
         if !self.inner_mut()?.can_execute_inline(prepared) {
             let workers = self.statement_workers();

@@ -87,7 +87,7 @@ use bound::history;
 use execution::attempts;
 use execution::batch::Parts;
 use execution::overrun;
-use execution::progress::QueryProgress;
+use execution::progress::{QueryProgress, count, count_stream};
 use execution::query::{Mode, chunks, run_large};
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
@@ -139,16 +139,16 @@ async fn follow(plan: &Arc<RowPlan>, route: Operators, cx: RunContext, parameter
     let cx = cx.at_system_times(plan, &parameters).await?.unwrap_or(cx);
     if !plan.writes_or_locks() {
         if let Some(progress) = QueryProgress::start(plan, &route.program, &cx) {
-            return progress.count(run_query(plan, route, cx, parameters).boxed()).await;
+            return progress.count_execution(run_query(plan, route, cx, parameters).boxed()).await;
         }
         return run_query(plan, route, cx, parameters).await;
     }
     let (result, steps) = history::measure(pin!(attempts::run(plan, route, &cx, &parameters))).await;
     plan.history.record_steps(steps);
-    let Outcome { count, rows } = result?;
+    let Outcome { count: row_count, rows } = result?;
     let tag = tag(plan.algebra.command);
     if plan.algebra.output.is_none() {
-        return Ok(Execution::Done { tag, rows: Some(count) });
+        return Ok(Execution::Done { tag, rows: Some(row_count) });
     }
     let columns = plan.columns.clone();
     Ok(match rows.try_into_vec() {
@@ -182,7 +182,9 @@ async fn run_query(plan: &Arc<RowPlan>, route: Operators, cx: RunContext, parame
         if is_overrun {
             let substitute = route.again(plan, &cx, &parameters, RouteSet::of(RouteKind::Rows));
             if let Some(progress) = QueryProgress::start(plan, &substitute.program, &cx) {
-                return progress.count(run_in_batches(plan, substitute, cx, parameters, is_inline).boxed()).await;
+                return progress
+                    .count_execution(run_in_batches(plan, substitute, cx, parameters, is_inline).boxed())
+                    .await;
             }
             return run_in_batches(plan, substitute, cx, parameters, is_inline).await;
         }
@@ -250,10 +252,13 @@ pub fn open_cursor(
         let purpose = if reads_all { Purpose::Command } else { Purpose::Cursor };
         let route = route::begin_operators(plan, &cx, &parameters, purpose).await?;
         let cx = cx.at_system_times(plan, &parameters).await?.unwrap_or(cx);
-        if route.executors != Executors::Rows {
-            return run_large(plan.clone(), route, cx, parameters).await;
-        }
-        Ok(output::batches(&plan.columns, chunks(plan.clone(), route.program, cx, parameters, Mode::Cursor)))
+        let progress = QueryProgress::start(plan, &route.program, &cx);
+        let batches = if route.executors == Executors::Rows {
+            output::batches(&plan.columns, chunks(plan.clone(), route.program, cx, parameters, Mode::Cursor))
+        } else {
+            count(progress.as_deref(), pin!(run_large(plan.clone(), route, cx, parameters))).await?
+        };
+        Ok(count_stream(progress, batches))
     })
 }
 
@@ -272,7 +277,7 @@ pub fn run_to_batches(
         }
         let route = route::begin_operators(&plan, &cx, &parameters, Purpose::Command).await?;
         let cx = cx.at_system_times(&plan, &parameters).await?.unwrap_or(cx);
-        let outcome = attempts::run(&plan, route, &cx, &parameters).await?;
+        let outcome = attempts::run(plan.as_arc(), route, &cx, &parameters).await?;
         Ok(spooled(plan.as_arc(), &cx, outcome.rows))
     })
 }

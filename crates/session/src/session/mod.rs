@@ -379,6 +379,11 @@ impl Session for SqlSession {
         self.block.accepts_any_columns = true;
     }
 
+    fn resume_statement(&mut self, prepared: &Prepared) {
+        let block = &self.block;
+        block.activity.set_active(&prepared.sql, block.settings(), block.transaction_start(), clock::now());
+    }
+
     async fn execute(&mut self, prepared: &Arc<Prepared>, params: Vec<Value>) -> Result<Execution> {
         let portal = Portal::new(prepared, &params)?;
         let audited = ClientAudit::begin(&mut self.block, portal, prepared, &params).inspect_err(|_| self.reject())?;

@@ -13,6 +13,7 @@ use atoll_ports::progress::{RunningCommands, WorkReport};
 use atoll_ports::replication::SenderState;
 use atoll_ports::session::{Canceller, TransactionStatus};
 use atoll_ports::waits::{WaitEvent, Waits};
+use atoll_query::access::RunningQuery;
 use atoll_sql::syntax::RedactedText;
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::{BTreeMap, HashMap, HashSet};
@@ -175,11 +176,12 @@ impl Sessions {
         entries.iter().filter_map(|entry| Some((entry.process_id, entry.commands.report_work()?))).collect()
     }
 
-    /// Returns true if a session of this node is idle, or has started another statement after this time.
-    pub(super) fn has_left_statement(&self, process_id: i32, running_at: i64) -> bool {
-        let Some(entry) = self.0.lock().get(&process_id).cloned() else { return false };
+    /// Returns the start of a session's active statement, if that has run the query. A cursor or a suspended portal
+    /// keeps its query between statements. A query from another node counts as a statement of its own.
+    pub(super) fn statement_start(&self, process_id: i32, query: &dyn RunningQuery) -> Option<i64> {
+        let Some(entry) = self.0.lock().get(&process_id).cloned() else { return Some(query.started_at()) };
         let activity = entry.activity.lock();
-        activity.state != SessionInfo::ACTIVE || activity.query_started_at.is_some_and(|start| start > running_at)
+        activity.query_started_at.filter(|start| activity.state == SessionInfo::ACTIVE && *start <= query.last_run_at())
     }
 
     /// Returns the waits that the sessions' statements have reported.

@@ -13,6 +13,7 @@ use atoll_ports::monitor::{
 use atoll_ports::progress::WorkReport;
 use atoll_ports::replication::SenderState;
 use atoll_ports::waits::WaitEvent;
+use atoll_query::access::LONG_STATEMENT_SECONDS;
 use atoll_query::subscriptions;
 use std::collections::BTreeMap;
 
@@ -39,9 +40,10 @@ impl LocalMonitor for EngineShared {
 
     fn work(&self) -> BTreeMap<i32, WorkReport> {
         let mut work = self.sessions.work();
-        for (process_id, query) in self.queries.long_running() {
-            // A suspended portal keeps its query.
-            if !self.sessions.has_left_statement(process_id, query.started_at()) {
+        for (process_id, query) in self.queries.list() {
+            let started_at = self.sessions.statement_start(process_id, &*query);
+            if started_at.is_some_and(|start| clock::seconds_since(start) >= LONG_STATEMENT_SECONDS) {
+                // A query precedes those that are nested in it.
                 work.entry(process_id).or_insert_with(|| query.report());
             }
         }

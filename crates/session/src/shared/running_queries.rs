@@ -1,7 +1,6 @@
 //! The queries on this node that count their rows, including those that sessions of other nodes have shipped.
 
-use atoll_model::clock;
-use atoll_query::access::{LONG_STATEMENT_SECONDS, RunningQuery};
+use atoll_query::access::RunningQuery;
 use parking_lot::Mutex;
 use std::sync::{Arc, Weak};
 
@@ -16,11 +15,8 @@ impl RunningQueries {
         queries.push((process_id, query));
     }
 
-    /// Returns the queries that have run long enough for `atoll.progress`.
-    pub(super) fn long_running(&self) -> Vec<(i32, Arc<dyn RunningQuery>)> {
-        let mut queries: Vec<(i32, Arc<dyn RunningQuery>)> =
-            self.0.lock().iter().filter_map(|(process_id, query)| Some((*process_id, query.upgrade()?))).collect();
-        queries.retain(|(_, query)| clock::seconds_since(query.started_at()) >= LONG_STATEMENT_SECONDS);
-        queries
+    /// Returns the queries that have not ended, oldest first.
+    pub(super) fn list(&self) -> Vec<(i32, Arc<dyn RunningQuery>)> {
+        self.0.lock().iter().filter_map(|(process_id, query)| Some((*process_id, query.upgrade()?))).collect()
     }
 }

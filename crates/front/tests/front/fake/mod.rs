@@ -507,6 +507,8 @@ impl Session for FakeSession {
 
     fn accept_any_columns(&mut self) {}
 
+    fn resume_statement(&mut self, _: &Prepared) {}
+
     async fn restart_copy(&mut self) -> Result<Box<dyn RowSink>> {
         Err(Error::unsupported("restarting COPY is not supported"))
     }

@@ -9,6 +9,7 @@ use atoll_model::{ColumnMask, Result, Table, Value};
 use atoll_ports::cluster::{FragmentKeys, Transaction};
 use atoll_ports::scheduler;
 use atoll_ports::site::LockMode;
+use atoll_ports::work;
 use std::sync::Arc;
 
 /// Rows in the first lock call, from which the size of the other rows is estimated.
@@ -83,7 +84,7 @@ impl<'a> Locker<'a> {
                 }
                 chunk.push(change);
             }
-            let rows = self.txn.lock_in_fragments(self.table, &sets, mode, self.needed).await?;
+            let rows = work::aside(self.txn.lock_in_fragments(self.table, &sets, mode, self.needed)).await?;
             self.locked_rows += chunk.len();
             let mut bytes = 0;
             for (change, locked) in chunk.into_iter().zip(rows) {

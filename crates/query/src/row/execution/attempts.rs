@@ -6,6 +6,7 @@
 use super::backend::TransactionBackend;
 use super::batch::{self, Parts, better_error};
 use super::overrun::{self, Watch};
+use super::progress::{self, QueryProgress};
 use super::recheck::{self, LatestVersions, MissedTables};
 use crate::row::bound::history;
 use crate::row::bound::plan::RowPlan;
@@ -30,7 +31,7 @@ use std::sync::Arc;
 
 /// Runs a statement with its triggers.
 pub(crate) fn run<'a>(
-    plan: &'a RowPlan,
+    plan: &'a Arc<RowPlan>,
     route: Operators,
     cx: &'a RunContext,
     parameters: &'a [Datum],
@@ -49,7 +50,12 @@ pub(crate) fn run<'a>(
     })
 }
 
-async fn run_with_triggers(plan: &RowPlan, route: Operators, cx: &RunContext, parameters: &[Datum]) -> Result<Outcome> {
+async fn run_with_triggers(
+    plan: &Arc<RowPlan>,
+    route: Operators,
+    cx: &RunContext,
+    parameters: &[Datum],
+) -> Result<Outcome> {
     if plan.compares_versions_with_id() && !plan.targets.is_empty() {
         // The locks below would assign an ID that other nodes may have passed.
         cx.txn.require_own_node()?;
@@ -99,7 +105,7 @@ fn collects_inserts(plan: &RowPlan) -> bool {
 
 /// Makes attempts until one finds its rows unchanged. Also returns the frame of that attempt.
 async fn repeat(
-    plan: &RowPlan,
+    plan: &Arc<RowPlan>,
     mut route: Operators,
     cx: &RunContext,
     parameters: &[Datum],
@@ -138,7 +144,8 @@ async fn repeat(
             evaluate(&route.program, parameters, &mut backend, &environment, route.purpose.max_rows()).await
         };
         let scope = plan.locks_ahead().then(|| cx.nesting.statement_scope(collects_inserts(plan)));
-        let mut attempt = attempt.await;
+        let reading = QueryProgress::start(plan, &route.program, cx);
+        let mut attempt = progress::count(reading.as_deref(), pin!(attempt)).await;
         if let Some(scope) = scope {
             attempt = scope.finish(attempt).await;
         }

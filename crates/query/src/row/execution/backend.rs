@@ -31,6 +31,7 @@ use atoll_model::{Error, RelationId, Result, Row, Value, effort};
 use atoll_ports::scheduler;
 use atoll_ports::site::{Isolation, LockWait};
 use atoll_ports::spool::{Flags, SpillMap};
+use atoll_ports::work;
 use atoll_sql::algebra::{self, Modify, Relation, RoutineCall, UniqueKey};
 use atoll_sql::catalog::{Function, Volatility};
 use atoll_sql::eval::{
@@ -409,7 +410,7 @@ impl Backend for TransactionBackend<'_> {
         let (position, key) = row_id::locate(id, &table.table, &*self.cx.txn).await?;
         let (mode, wait) = lock_options(request.strength, request.wait);
         let needed = table.needed_positions(request.needed);
-        let locked = self.cx.txn.lock(&table.fragment(position), &[key], mode, wait, needed).await?.pop();
+        let locked = work::aside(self.cx.txn.lock(&table.fragment(position), &[key], mode, wait, needed)).await?.pop();
         let Some(locked) = locked.filter(|locked| locked.locked) else { return Ok(Locked::Skipped) };
         self.lock_count += 1;
         if locked.row.is_none() && self.can_restart {

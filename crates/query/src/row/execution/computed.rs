@@ -14,6 +14,7 @@ use atoll_model::datetime::XmlInput;
 use atoll_model::{Error, ErrorKind, HiddenValue, Index, KeySource, Result, Row, Table, Value, packed, text};
 use atoll_ports::cluster::{RowRules, WriteMode};
 use atoll_ports::site::RowChange;
+use atoll_ports::work;
 use atoll_sql::algebra::{self, ColumnId, ComputedIndex};
 use atoll_sql::eval::Evaluator;
 use atoll_sql::functions::index_terms;
@@ -38,14 +39,14 @@ pub(crate) async fn write(
     let mode = rules.map_or(WriteMode::Plain, WriteMode::WithRules);
     let has_new_rows = changes.iter().any(|change| !matches!(change, RowChange::Delete(_)));
     if !has_new_rows || table.indexes.iter().all(|index| index.hidden.is_empty() || table.is_shadow_index(index.id)) {
-        return cx.txn.write(table, changes, mode).await;
+        return work::aside(cx.txn.write(table, changes, mode)).await;
     }
     let computer = Computer::new(plan, cx, table)?;
     let mut rows: Vec<_> = changes.iter_mut().filter_map(versions).collect();
     computer.run(Task::Indexes(&table.indexes, &mut rows)).await?;
     let may_conflict = table.indexes.iter().any(|index| index.unique && !index.hidden.is_empty());
     let rows: Vec<Row> = rows.into_iter().filter(|_| may_conflict).map(|(_, row)| row.clone()).collect();
-    match cx.txn.write(table, changes, mode).await {
+    match work::aside(cx.txn.write(table, changes, mode)).await {
         Err(error) => Err(computer.with_declared_key(error, &rows).await),
         written => written,
     }

@@ -5,6 +5,7 @@
 
 use super::backend::TransactionBackend;
 use super::lock_filter::LockFilter;
+use super::progress::{QueryProgress, count_stream};
 use crate::row::authorized::AuthorizedPlan;
 use crate::row::bound::program::Program;
 use crate::row::buffers::usage::Usage;
@@ -52,8 +53,10 @@ impl LockingCursor {
         let plan = plan.as_arc();
         let program = route::begin_operators(plan, &cx, &parameters, Purpose::Cursor).await?.program;
         let tracker = cx.nesting.trackers.track_tables(plan);
+        let progress = QueryProgress::start(plan, &program, &cx);
         let unread =
             output::generate(|sink| produce(plan.clone(), program, cx, parameters, tracker.clone(), sink).boxed());
+        let unread = count_stream(progress, unread);
         let ahead = VecDeque::new();
         let last_ids = Row::new();
         let usage = Usage::default();

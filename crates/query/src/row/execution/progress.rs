@@ -1,9 +1,12 @@
-//! Counts the rows that a long query reads on any node and with either executor, for `atoll.progress`.
+//! Counts the rows that a long query or change reads on any node and with either executor, for `atoll.progress`.
 //!
 //! The query only counts, as under EXPLAIN ANALYZE. The total is estimated when the view is read.
 //!
-//! Invariant: a query that is expected to be short is not counted, because counted requests cannot share a batch with
-//! those of other sessions.
+//! Invariants:
+//! - A query that is expected to be short is not counted, because counted requests cannot share a batch with those of
+//!   other sessions.
+//! - A statement counts only its own reads. Its locks, writes and nested statements are set [aside](work::aside). A
+//!   nested statement has its own counts, which the view shows unless an enclosing statement has any.
 
 use crate::access::RunningQuery;
 use crate::row::bound::choices::Choices;
@@ -17,10 +20,12 @@ use atoll_ports::progress::{PhaseReport, WorkKind, WorkReport};
 use atoll_ports::session::Execution;
 use atoll_ports::work::{self, Chain};
 use atoll_sql::algebra::{self, Expr, Path, Reach, Relation, Scan};
-use futures::StreamExt;
 use futures::future::BoxFuture;
+use futures::stream::{self, BoxStream};
+use futures::{FutureExt, StreamExt};
+use std::future::poll_fn;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
 /// The estimated time in microseconds from which a query is counted although its last run was short.
 const MIN_COUNTED_COST: f64 = 100_000.0;
@@ -28,13 +33,14 @@ const MIN_COUNTED_COST: f64 = 100_000.0;
 /// The factor by which the rows must exceed the total to disprove it. Statistics are not exact.
 const MAX_EXCESS_FACTOR: f64 = 1.25;
 
-/// The progress of one run of a query.
+/// The progress of one run of a query, or of one attempt of a change.
 pub(crate) struct QueryProgress {
     plan: Arc<RowPlan>,
     program: Arc<Program>,
     cluster: Arc<dyn Cluster>,
     /// In microseconds since the Unix epoch.
     started_at: i64,
+    last_run_at: AtomicI64,
     chain: Chain,
     /// The rows that reports have taken from the chain.
     taken_rows: AtomicU64,
@@ -45,15 +51,17 @@ impl QueryProgress {
     pub(crate) fn start(plan: &Arc<RowPlan>, program: &Arc<Program>, cx: &RunContext) -> Option<Arc<Self>> {
         let is_short = plan.planning.choices != Choices::Several
             || (plan.is_likely_short() && program.estimate.cost.total < MIN_COUNTED_COST);
-        if is_short || plan.sources.stored_tables().next().is_none() || work::is_counted() {
+        if is_short || plan.sources.scans == 0 || plan.sources.stored_tables().next().is_none() || work::is_counted() {
             return None;
         }
+        let started_at = clock::now();
         let progress = Arc::new(QueryProgress {
             plan: plan.clone(),
             program: program.clone(),
             cluster: cx.cluster.clone(),
-            started_at: clock::now(),
-            chain: Chain::default(),
+            started_at,
+            last_run_at: AtomicI64::new(started_at),
+            chain: Chain::selective(),
             taken_rows: AtomicU64::new(0),
         });
         let query: Arc<dyn RunningQuery> = progress.clone();
@@ -62,15 +70,15 @@ impl QueryProgress {
     }
 
     /// Counts the rows that a run and the stream of its result read.
-    pub(crate) async fn count(self: Arc<Self>, run: BoxFuture<'_, Result<Execution>>) -> Result<Execution> {
-        let execution = self.chain.count(run).await?;
+    pub(crate) async fn count_execution(self: Arc<Self>, run: BoxFuture<'_, Result<Execution>>) -> Result<Execution> {
+        let execution = count(Some(&*self), run).await?;
         let Execution::Batches { columns, schema, stream, tag } = execution else { return Ok(execution) };
-        let counted = self.chain.count(stream);
-        // The query is reported until its stream is dropped.
-        let stream = counted.inspect(move |_| {
-            let _running = &self;
-        });
-        Ok(Execution::Batches { columns, schema, stream: stream.boxed(), tag })
+        Ok(Execution::Batches { columns, schema, stream: count_stream(Some(self), stream), tag })
+    }
+
+    fn enter<T>(&self, poll: impl FnOnce() -> T) -> T {
+        self.last_run_at.store(clock::now(), Ordering::Relaxed);
+        self.chain.enter(poll)
     }
 
     /// Returns the OID of the query's table, unless it reads several.
@@ -129,10 +137,14 @@ impl RunningQuery for QueryProgress {
         self.started_at
     }
 
+    fn last_run_at(&self) -> i64 {
+        self.last_run_at.load(Ordering::Relaxed)
+    }
+
     fn report(&self) -> WorkReport {
         let new_rows = self.chain.take_rows();
         let rows = self.taken_rows.fetch_add(new_rows, Ordering::Relaxed) + new_rows;
-        // The total lacks the rows that routines read, and those of an attempt that had to start again.
+        // The total lacks the rows of a query that had to start again with the other executor.
         let total_rows = self.total_rows().filter(|total| rows as f64 <= *total as f64 * MAX_EXCESS_FACTOR);
         let phase = PhaseReport {
             name: Some("reading rows".to_owned()),
@@ -142,6 +154,24 @@ impl RunningQuery for QueryProgress {
         };
         WorkReport { kind: WorkKind::Statement, relation: self.only_table().unwrap_or(0), phase }
     }
+}
+
+/// Counts the rows that a future reads, if its statement reports its progress.
+pub(crate) async fn count<F: Future + Unpin>(progress: Option<&QueryProgress>, mut run: F) -> F::Output {
+    poll_fn(|context| match progress {
+        None => run.poll_unpin(context),
+        Some(progress) => progress.enter(|| run.poll_unpin(context)),
+    })
+    .await
+}
+
+/// Like [`count`], for a stream. The query is reported until the stream is dropped.
+pub(crate) fn count_stream<T: 'static>(
+    progress: Option<Arc<QueryProgress>>,
+    mut items: BoxStream<'static, T>,
+) -> BoxStream<'static, T> {
+    let Some(progress) = progress else { return items };
+    stream::poll_fn(move |context| progress.enter(|| items.poll_next_unpin(context))).boxed()
 }
 
 /// Returns true if a relation has its first row only after it has read all its input.

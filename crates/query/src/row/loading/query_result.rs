@@ -14,6 +14,7 @@ use crate::row::bound::plan::RowPlan;
 use crate::row::bound::program::Program;
 use crate::row::buffers::change::{max_chunk_bytes, row_bytes};
 use crate::row::execution::batch::{Parts, WholeQuery};
+use crate::row::execution::progress::{QueryProgress, count};
 use crate::row::execution::query::{begin_command, read_rows, with_parts};
 use crate::row::state::context::RunContext;
 use crate::row_spool::{DatumRows, RowSpool};
@@ -69,12 +70,13 @@ impl QueryResult {
         cx: &'a RunContext,
         parameters: &'a [Datum],
     ) -> BoxFuture<'a, Result<QueryResult>> {
-        let plan: &RowPlan = plan.as_arc();
+        let plan = plan.as_arc();
         Box::pin(async move {
             let (route, past) = begin_command(plan, cx, parameters).await?;
             let cx = past.as_ref().unwrap_or(cx);
             let run = move |program, parts| QueryResult::read(plan, program, cx, parameters, parts).boxed();
-            with_parts(plan, route, cx, parameters, run).await
+            let reading = QueryProgress::start(plan, &route.program, cx);
+            count(reading.as_deref(), with_parts(plan, route, cx, parameters, run).boxed()).await
         })
     }
 

@@ -18,20 +18,25 @@ pub use inserts::{InsertScope, postpone_insert};
 pub(crate) use locks::LockedRows;
 
 use super::authorized::AuthorizedPlan;
+use super::bound::history;
 use super::bound::plan::RowPlan;
 use super::execution::attempts;
 use super::execution::backend::TransactionBackend;
+use super::execution::progress::{self, QueryProgress};
 use super::execution::query;
 use super::output::Outcome;
 use super::point::{PointContext, run_nested_point};
 use super::route_kind::RouteSet;
-use super::routing::route::{self, Purpose, Route};
+use super::routing::route::{self, Operators, Purpose, Route};
 use super::state::context::RunContext;
 use super::state::environment::StatementEnvironment;
 use super::state::nesting::Nesting;
 use atoll_model::{Error, ErrorKind, Result, Table};
+use atoll_ports::work;
 use atoll_sql::types::Datum;
 use futures::future::BoxFuture;
+use std::pin::pin;
+use std::sync::Arc;
 
 /// How a nested statement runs.
 #[derive(Clone, Copy)]
@@ -142,7 +147,8 @@ pub fn run_nested<'a>(
         let mark = cx.mark_cursors(plan);
         let calls_stable_routines = options.is_volatile && plan.summary.calls_stable_routines;
         let listed = calls_stable_routines.then(|| nesting.list_stable_caller(!plan.needs_snapshot_at_start()));
-        let result = run(authorized, cx, parameters, options.max_rows.filter(|_| !plan.writes())).await;
+        let max_rows = options.max_rows.filter(|_| !plan.writes());
+        let result = work::aside(pin!(run(authorized, cx, parameters, max_rows))).await;
         drop(listed);
         if plan.writes() || plan.has_effects {
             nesting.count_write();
@@ -162,7 +168,7 @@ async fn run(
     parameters: &[Datum],
     max_rows: Option<usize>,
 ) -> Result<Outcome> {
-    let plan: &RowPlan = authorized.as_arc();
+    let plan = authorized.as_arc();
     let mut declined = RouteSet::default();
     let mut origin = route::local(cx);
     let route = loop {
@@ -179,15 +185,31 @@ async fn run(
     };
     let past = cx.at_system_times(plan, parameters).await?;
     let cx = past.as_ref().unwrap_or(cx);
+    // The steps predict whether the next run is worth counting.
+    let (result, steps) = history::measure(pin!(run_operators(plan, route, cx, parameters, max_rows))).await;
+    plan.history.record_steps(steps);
+    result
+}
+
+async fn run_operators(
+    plan: &Arc<RowPlan>,
+    route: Operators,
+    cx: &RunContext,
+    parameters: &[Datum],
+    max_rows: Option<usize>,
+) -> Result<Outcome> {
     if plan.writes_or_locks() {
         return attempts::run(plan, route, cx, parameters).await;
     }
+    let reading = QueryProgress::start(plan, &route.program, cx);
     if route.program.uses_batches {
-        return query::collect(plan, route, cx, parameters).await.map(Outcome::of);
+        let rows = progress::count(reading.as_deref(), query::collect(plan, route, cx, parameters)).await;
+        return rows.map(Outcome::of);
     }
     let mut backend = TransactionBackend::new(plan, cx, false);
     let environment = StatementEnvironment::new(plan, cx);
-    let result = attempts::evaluate(&route.program, parameters, &mut backend, &environment, max_rows).await;
+    let evaluation = attempts::evaluate(&route.program, parameters, &mut backend, &environment, max_rows);
+    let result = progress::count(reading.as_deref(), pin!(evaluation)).await;
     backend.abandon();
     result
 }

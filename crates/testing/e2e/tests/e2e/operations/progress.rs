@@ -5,6 +5,9 @@ use atoll_e2e::cluster::Cluster;
 use atoll_e2e::server::{Atoll, Server as _};
 use atoll_e2e::sql_helpers::{await_query_result, connect, expect_sql_error, rows, run};
 use atoll_e2e::wire::Client;
+use bytes::BytesMut;
+use postgres_protocol::IsNull;
+use postgres_protocol::message::{backend, frontend};
 use std::net::TcpListener;
 use std::thread;
 
@@ -42,14 +45,18 @@ fn prepare_queries(client: &mut Client) {
 
 /// Runs a query that [pauses](PAUSE), waits until its counts satisfy a condition, and cancels it.
 fn check_query(admin: &mut Client, mut worker: Client, settings: &str, query: &'static str, condition: &str) {
-    run(&mut worker, settings);
     let pid = rows(&mut worker, "SELECT pg_backend_pid()").remove(0);
+    run(&mut worker, settings);
     let statement = thread::spawn(move || expect_sql_error(&mut worker, query).0);
+    cancel_when_counted(admin, &pid, condition);
+    assert_eq!(statement.join().ok().as_deref(), Some("57014"));
+}
+
+fn cancel_when_counted(admin: &mut Client, pid: &str, condition: &str) {
     let listed = format!("FROM atoll.progress WHERE pid = {pid}");
     let shown = format!("SELECT kind, table_name, phase, {condition} {listed} AND rows_per_second > 0");
     await_query_result(admin, &shown, &["statement,T t,reading rows,t"]);
     run(admin, &format!("SELECT pg_cancel_backend({pid})"));
-    assert_eq!(statement.join().ok().as_deref(), Some("57014"));
     await_query_result(admin, &format!("SELECT count(*) {listed}"), &["0"]);
 }
 
@@ -77,6 +84,77 @@ fn queries_count_their_rows_on_a_standalone_server() {
     prepare_queries(&mut admin);
     check_query(&mut admin, connect(&atoll), "SET atoll.disabled_routes = 'batches'", ROW_QUERY, HAS_TOTAL);
     check_query(&mut admin, connect(&atoll), "SET atoll.small_plans = off", BATCH_QUERY, HAS_TOTAL);
+}
+
+const NO_BATCHES: &str = "SET atoll.disabled_routes = 'batches'";
+
+#[test]
+fn changes_and_locking_queries_count_the_rows_that_they_read() {
+    let atoll = Atoll::start();
+    let mut admin = connect(&atoll);
+    prepare_queries(&mut admin);
+    for statement in [
+        "DELETE FROM \"T t\" WHERE pause(id - 5000) = 0",
+        "UPDATE \"T t\" SET s = '' WHERE pause(id - 5000) = 0",
+        "INSERT INTO \"T t\" SELECT -id, s FROM \"T t\" WHERE pause(id - 5000) = 0",
+        // The locks read these rows again, which would disprove the total.
+        "SELECT id FROM \"T t\" WHERE pause(id - 9000) < 9000 FOR UPDATE",
+    ] {
+        check_query(&mut admin, connect(&atoll), NO_BATCHES, statement, HAS_TOTAL);
+    }
+    let merge = "MERGE INTO \"T t\" USING (VALUES (0)) v (n) ON pause(id - 5000) = n WHEN MATCHED THEN DELETE";
+    check_query(&mut admin, connect(&atoll), NO_BATCHES, merge, "rows_done > 0");
+}
+
+#[test]
+fn nested_statement_is_shown_unless_its_caller_has_counts() {
+    let atoll = Atoll::start();
+    let mut admin = connect(&atoll);
+    prepare_queries(&mut admin);
+    let functions = "CREATE TABLE other AS SELECT * FROM \"T t\";
+        CREATE FUNCTION read_other(n int) RETURNS bigint VOLATILE LANGUAGE plpgsql
+            AS 'BEGIN RETURN (SELECT sum(pause(id + n) + length(s)) FROM other); END';
+        CREATE PROCEDURE remove() LANGUAGE plpgsql AS 'BEGIN DELETE FROM \"T t\" WHERE pause(id - 5000) = 0; END'";
+    run(&mut admin, functions);
+    for statement in [
+        "DO 'BEGIN PERFORM sum(pause(id - 5000)) FROM \"T t\"; END'",
+        "CALL remove()",
+        // Two calls read all of the other table, and the third pauses in it.
+        "SELECT read_other(CASE WHEN id < 3 THEN 7 ELSE -5000 END) FROM \"T t\"",
+    ] {
+        check_query(&mut admin, connect(&atoll), NO_BATCHES, statement, HAS_TOTAL);
+    }
+}
+
+#[test]
+fn cursors_and_suspended_portals_count_their_rows() -> TestResult {
+    let atoll = Atoll::start();
+    let mut admin = connect(&atoll);
+    prepare_queries(&mut admin);
+    let query = "SELECT pause(id - 5000) FROM \"T t\"";
+    for locking in ["", "FOR UPDATE"] {
+        let declaration = format!("{NO_BATCHES}; BEGIN; DECLARE c CURSOR FOR {query} {locking}");
+        check_query(&mut admin, connect(&atoll), &declaration, "FETCH 9000 FROM c", HAS_TOTAL);
+    }
+
+    let mut worker = connect(&atoll);
+    let pid = rows(&mut worker, "SELECT pg_backend_pid()").remove(0);
+    run(&mut worker, &format!("{NO_BATCHES}; BEGIN"));
+    let mut request = BytesMut::new();
+    frontend::parse("", query, [], &mut request)?;
+    frontend::bind("p", "", [], [(); 0], |(), _: &mut BytesMut| Ok(IsNull::Yes), [], &mut request)
+        .map_err(|_| "could not encode the message")?;
+    frontend::execute("p", 1, &mut request)?;
+    frontend::sync(&mut request);
+    assert!(matches!(worker.exchange(&request)?.last(), Some(backend::Message::PortalSuspended)));
+    request.clear();
+    frontend::execute("p", 0, &mut request)?;
+    frontend::sync(&mut request);
+    let resumed = thread::spawn(move || worker.exchange(&request));
+    cancel_when_counted(&mut admin, &pid, HAS_TOTAL);
+    let responses = resumed.join().map_err(|_| "the session panicked")??;
+    assert!(matches!(responses.last(), Some(backend::Message::ErrorResponse(_))));
+    Ok(())
 }
 
 #[test]
