@@ -19,6 +19,7 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
+use tokio::sync::RwLock;
 use tokio::time::{Instant, sleep};
 
 /// Minimum interval between two searches for a fragment to move.
@@ -74,6 +75,10 @@ impl Healer {
             return Ok(POLL_INTERVAL);
         }
         self.settled = None;
+        let has_closed_region = !catalog.cluster_settings().closed_regions.is_empty();
+        if has_closed_region && let Ok(_exclusive) = allocator.closings.try_write() {
+            return super::regions::reopen_all(node).await.map(|()| Duration::ZERO);
+        }
         let snapshots = Snapshots::take(allocator, catalog.cluster_settings().auto_rebalance).await?;
         let snapshot = &snapshots.ordinary;
         let mut has_changed = snapshots.change_members(node).await;
@@ -91,9 +96,6 @@ impl Healer {
             && let Ok(_exclusive) = allocator.statements.try_write()
         {
             self.last_search = Some(Instant::now());
-            if !catalog.cluster_settings().closed_regions.is_empty() {
-                return super::regions::reopen_all(node).await.map(|()| Duration::ZERO);
-            }
             self.attempts.retain(|_, time| time.elapsed() < MOVE_RETRY_DELAY);
             // Member changes that have failed will be retried, so no move for balance may get ahead of them.
             let running = snapshots.running_changes()
@@ -109,7 +111,7 @@ impl Healer {
                 start_move(node, snapshot, step).await?;
             } else if let Some(cancel) = move_to_lost_node(snapshot) {
                 change_catalog(node, Trigger::Automatic, |_| Ok(vec![cancel])).await?;
-            } else if running == 0 && self.attempts.is_empty() && is_stable {
+            } else if running == 0 && self.attempts.is_empty() && is_stable && !has_closed_region {
                 self.settled = state;
             } else {
                 snapshots.drop_retired_group(node).await?;
@@ -225,8 +227,10 @@ impl Allocator {
     /// Creates the allocator. In a cluster, its background task runs whenever this node is the coordinator.
     pub(crate) fn start(node: Arc<NodeContext>, replicas: Arc<ReplicaManager>, splits: Arc<SplitManager>) -> Arc<Self> {
         let outages = Mutex::default();
-        let statements = Arc::default();
-        let allocator = Arc::new(Allocator { node, replicas, splits, started_at: Instant::now(), outages, statements });
+        let statements = RwLock::default();
+        let closings = Arc::default();
+        let allocator =
+            Arc::new(Allocator { node, replicas, splits, started_at: Instant::now(), outages, statements, closings });
         if allocator.node.role.term.is_some() {
             let watched = Arc::downgrade(&allocator);
             let healed = Arc::downgrade(&allocator);

@@ -58,7 +58,9 @@ pub(crate) struct Allocator {
     started_at: Instant,
     outages: Mutex<Outages>,
     /// Shared by the statements that rebalance. The background task starts a move only with exclusive access.
-    statements: Arc<RwLock<()>>,
+    statements: RwLock<()>,
+    /// Shared by the statements that keep a region closed. The background task opens regions with exclusive access.
+    closings: Arc<RwLock<()>>,
 }
 
 impl Allocator {

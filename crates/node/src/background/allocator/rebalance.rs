@@ -33,9 +33,7 @@ pub(crate) async fn rebalance(allocator: &Arc<Allocator>, request: RebalanceRequ
     let Some(epoch) = role.term.as_ref().and(role.coordinator_epoch()) else {
         return forward(&allocator.node, request).await;
     };
-    let _running = allocator.statements.clone().read_owned().await;
-    let mut task =
-        Rebalance { allocator: allocator.clone(), epoch, request, lost: None, closed_region: None, _running };
+    let mut task = Rebalance { allocator: allocator.clone(), epoch, request, lost: None, closed_region: None };
     let prepared = Box::pin(task.prepare()).await;
     if prepared.is_err() {
         return task.forward_if_deposed(prepared).await;
@@ -87,10 +85,8 @@ struct Rebalance {
     request: RebalanceRequest,
     /// The drained node, if it is down and its replicas are marked stale.
     lost: Option<NodeId>,
-    /// The region whose groups end with the drained node.
-    closed_region: Option<String>,
-    /// Keeps the background task from starting moves, and from opening that region again.
-    _running: OwnedRwLockReadGuard<()>,
+    /// The region whose groups end with the drained node, and a share of [`Allocator::closings`].
+    closed_region: Option<(String, OwnedRwLockReadGuard<()>)>,
 }
 
 impl Rebalance {
@@ -109,8 +105,9 @@ impl Rebalance {
         let closing = regions::closing_region(&catalog, &topology, leaving);
         evacuate::check_spare_nodes(&self.allocator, leaving, closing).await?;
         if let Some(region) = closing {
+            let closing = self.allocator.closings.clone().read_owned().await;
             Box::pin(regions::close(node, &topology, region, leaving)).await?;
-            self.closed_region = Some(region.to_owned());
+            self.closed_region = Some((region.to_owned(), closing));
         }
         // A node that was only suspected is treated like one that fails during the statement.
         if is_lost && !was_suspected {
@@ -141,9 +138,10 @@ impl Rebalance {
 
     async fn run(&mut self) -> Result<()> {
         let allocator = self.allocator.clone();
+        let _shared = allocator.statements.read().await;
         let Some(leaving) = self.request.drained_node else { return self.balance().await };
-        if let Some(region) = &self.closed_region {
-            Box::pin(regions::drop_groups(&allocator.node, self.epoch, region)).await?;
+        if let Some((region, _closing)) = self.closed_region.take() {
+            Box::pin(regions::drop_groups(&allocator.node, self.epoch, &region)).await?;
         }
         self.drain_fragments(leaving).await?;
         update_drained_nodes(&allocator.node, |nodes| nodes.extend([leaving])).await?;

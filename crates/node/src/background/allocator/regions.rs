@@ -174,7 +174,7 @@ pub(super) async fn drop_groups(node: &Arc<NodeContext>, epoch: u64, region: &st
     .await
 }
 
-/// Opens the regions that failed or interrupted statements have left closed. No statement may be running.
+/// Opens the regions that failed or interrupted statements have left closed. No statement may be closing one.
 pub(super) async fn reopen_all(node: &Arc<NodeContext>) -> Result<()> {
     probes::rare("removal: a region was left closed");
     change_catalog(node, Trigger::Automatic, |catalog| {
