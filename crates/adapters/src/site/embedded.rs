@@ -60,9 +60,8 @@ use atoll_storage::kv::{self, Export};
 use atoll_storage::rows::{Change, RowLockResult, TableCodec, ValueDamage, WriteContext, large};
 use atoll_storage::segments::{ReplicaRef, Segments};
 use atoll_storage::{Space, Store, Txn, TxnOptions};
-use futures::StreamExt as _;
 use futures::future::BoxFuture;
-use futures::stream;
+use futures::{FutureExt as _, StreamExt as _, stream};
 use parking_lot::{Mutex, RwLock};
 use std::fmt;
 use std::ops::Bound;
@@ -837,7 +836,13 @@ impl EmbeddedReads for EmbeddedBranch {
                 return self.start_scan(replica, move |codec, view| search.start_sequence(&codec, view, &scan));
             }
             self.start_scan(replica, move |codec, view| {
-                Ok(stream::iter(SequenceScan::new(codec, view, scan, needed)).boxed())
+                let is_skip_scan = scan.skip_scan.is_some();
+                let chunks = stream::iter(SequenceScan::new(codec, view, scan, needed));
+                if !is_skip_scan {
+                    return Ok(chunks.boxed());
+                }
+                // Each fragment may take thousands of seeks without returning a row.
+                Ok(stream::once(tokio::task::yield_now().map(|()| chunks)).flatten().boxed())
             })
         })
     }

@@ -39,9 +39,10 @@ impl SequenceScan {
     pub(super) fn new(codec: Arc<TableCodec>, view: View, mut scan: RangeScan, needed: ColumnMask) -> SequenceScan {
         let sequence = scan.sequences.pop().expect("each sequence is started separately");
         let reads_all = !scan.may_stop_early && scan.rows_per_range.is_none();
+        let has_many_ranges = sequence.ranges.len() > MAX_CACHED_RANGES || scan.skip_scan.is_some();
         SequenceScan {
             codec,
-            view: if sequence.ranges.len() > MAX_CACHED_RANGES { view.without_range_cache() } else { view },
+            view: if has_many_ranges { view.without_range_cache() } else { view },
             fragment: sequence.fragment.0,
             position: scan.appends_position.then_some(Value::Int4(sequence.position.cast_signed())),
             tries_one_pass: sequence.ranges.len() >= MIN_RANGES_OF_PASS && reads_all,
