@@ -30,6 +30,8 @@ pub(crate) struct TypeChange {
     value: Expr,
     /// True if the value is the column, or its cast to the new type.
     is_cast: bool,
+    /// True if the statement only computes the values again.
+    keeps_type: bool,
 }
 
 impl TypeChange {
@@ -52,7 +54,8 @@ impl TypeChange {
             ExprKind::Cast { operand, target } if **target == *type_name => operand,
             _ => &value,
         };
-        let change = TypeChange { is_cast: *operand == build::column(name), old, new, ty, value };
+        let is_cast = *operand == build::column(name);
+        let change = TypeChange { old, new, ty, value, is_cast, keeps_type: false };
         if using.is_some() && change.old.expression.is_some() {
             let message = "cannot specify USING when altering type of generated column";
             return Err(Error::new(ErrorKind::InvalidTableDefinition, message));
@@ -65,7 +68,8 @@ impl TypeChange {
     /// Returns the change that recomputes a column and keeps its type.
     pub(super) fn of_values(binder: &Binder<'_>, old: &Column, value: &Expr) -> Result<Self> {
         let ty = ColumnType::of(binder.catalog, &old.ty, old.declared)?;
-        Ok(TypeChange { old: old.clone(), new: rebuild::same_type(old), ty, value: value.clone(), is_cast: false })
+        let new = rebuild::same_type(old);
+        Ok(TypeChange { old: old.clone(), new, ty, value: value.clone(), is_cast: false, keeps_type: true })
     }
 
     fn check_value(&self, binder: &Binder<'_>, table: &Table, has_using: bool) -> Result<()> {
@@ -247,6 +251,8 @@ fn check_dependent(binder: &Binder<'_>, change: &TypeChange, dependent: &ObjectI
     let name = &change.old.name;
     let (usage, rule) = match dependent {
         ObjectId::Index(..) | ObjectId::Constraint(..) => return Ok(()),
+        // These know the column only by its name. Triggers and publications have its ID, which a shadow column changes.
+        ObjectId::Relation(_) | ObjectId::Policy(..) | ObjectId::Routine(_) if change.keeps_type => return Ok(()),
         ObjectId::Auxiliary(id) => {
             let statistics = catalog.auxiliaries().get(id).and_then(|object| object.statistics());
             let keeps_type = change.new.ty == change.old.ty && change.new.declared == change.old.declared;
