@@ -305,7 +305,9 @@ fn restarts(case: &Case<'_>) -> bool {
         }
         _ => false,
     };
-    restarts_after_any_change || case.concurrent().any(|other| may_remove_row(other, event))
+    // Such a query waits for the table, and so takes its snapshot late. PostgreSQL may wait for one of the rows instead.
+    let follows_ddl = event.statement.lock().is_some() && case.rivals().any(|other| ddl_table(other).is_some());
+    restarts_after_any_change || follows_ddl || case.concurrent().any(|other| may_remove_row(other, event))
 }
 
 /// Returns true if a statement may delete a row that `waiter` locks, or give it another key.
