@@ -10,7 +10,7 @@ use crate::concurrency::snapshot_registry::{Origin, Snapshot};
 use crate::snapshots;
 use atoll_model::{CommitTime, Result, SiteId, invariant};
 use atoll_ports::cluster::SavedSnapshot;
-use atoll_ports::site::{Isolation, ParticipantId};
+use atoll_ports::site::Isolation;
 use std::sync::Arc;
 
 /// See [`SnapshotControl::save_snapshot`](atoll_ports::cluster::SnapshotControl::save_snapshot).
@@ -53,18 +53,11 @@ fn can_save(txn: &Txn, sites: &[SiteId]) -> Result<bool> {
         return Ok(false);
     }
     for site in sites {
-        if !has_undo_log(txn, txn.node.sites.participant(*site)?) {
+        if !txn.branches().has_undo_log(txn.node.sites.participant(*site)?) {
             return Ok(false);
         }
     }
     Ok(true)
-}
-
-fn has_undo_log(txn: &Txn, participant: ParticipantId) -> bool {
-    match txn.node.role.term {
-        Some(_) => txn.node.sites.is_timestamped(participant),
-        None => txn.node.coordinator.is_home(participant),
-    }
 }
 
 /// Returns the snapshot of the current statement, and takes it if necessary.
@@ -74,8 +67,7 @@ async fn current_snapshot(txn: &Txn) -> Result<Snapshot> {
         return txn.branches().ensure_timestamp().await.map(Arc::unwrap_or_clone);
     }
     let branch = txn.branches().branch_at(node.home.site.id()).await?;
-    let at = CommitTime::at(branch.snapshot().0);
-    Ok(Snapshot::new(at, node.catalog.current.load_full(), 0, Origin::Own))
+    Ok(txn.branches().snapshot_of(&*branch, Origin::Own))
 }
 
 fn read_at(txn: &Txn, at: CommitTime) {
@@ -83,7 +75,7 @@ fn read_at(txn: &Txn, at: CommitTime) {
     for (participant, branch) in txn.branch_set.all() {
         // A store that has had no commit since needs no undo log.
         let is_unchanged = is_standalone && CommitTime::at(branch.snapshot().0) == at;
-        if has_undo_log(txn, participant) && !is_unchanged {
+        if txn.branches().has_undo_log(participant) && !is_unchanged {
             branch.read_at(at);
         }
     }

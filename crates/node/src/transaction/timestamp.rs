@@ -34,11 +34,15 @@ impl Branches<'_> {
 
     /// Returns true if the timestamp determines the snapshot at a participant.
     pub(super) fn is_timestamped(&self, participant: ParticipantId) -> bool {
-        self.uses_timestamp()
-            && match self.node.role.term {
-                Some(_) => self.node.sites.is_timestamped(participant),
-                None => self.node.coordinator.is_home(participant),
-            }
+        self.uses_timestamp() && self.has_undo_log(participant)
+    }
+
+    /// Returns true if a participant can be read at an earlier timestamp.
+    pub(super) fn has_undo_log(&self, participant: ParticipantId) -> bool {
+        match self.node.role.term {
+            Some(_) => self.node.sites.is_timestamped(participant),
+            None => self.node.coordinator.is_home(participant),
+        }
     }
 
     /// Returns true if only a read at a timestamp waits for the participant's prepared transactions. That is so for a
@@ -107,11 +111,16 @@ impl Branches<'_> {
     /// Records the snapshot of a branch that has begun without a timestamp, if it is on a standalone server's store.
     pub(super) fn record_store_snapshot(&self, participant: ParticipantId, branch: &dyn Branch) {
         if self.options.isolation != Isolation::ReadCommitted && self.node.coordinator.is_home(participant) {
-            let at = CommitTime::at(branch.snapshot().0);
-            let later_catalog = self.node.catalog.current.load_full();
-            let snapshot = Snapshot::new(at, later_catalog, 0, Origin::Store);
+            let snapshot = self.snapshot_of(branch, Origin::Store);
             self.snapshot_state.timestamp.lock().install(snapshot);
         }
+    }
+
+    /// Describes the snapshot of a branch on a standalone server's store.
+    pub(super) fn snapshot_of(&self, branch: &dyn Branch, origin: Origin) -> Snapshot {
+        let at = CommitTime::at(branch.snapshot().0);
+        let later_catalog = self.node.catalog.current.load_full();
+        Snapshot::new(at, later_catalog, 0, origin)
     }
 }
 

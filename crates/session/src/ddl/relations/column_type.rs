@@ -31,7 +31,7 @@ pub(crate) struct TypeChange {
     /// True if the value is the column, or its cast to the new type.
     is_cast: bool,
     /// True if the statement only computes the values again.
-    keeps_type: bool,
+    only_recomputes: bool,
 }
 
 impl TypeChange {
@@ -55,7 +55,7 @@ impl TypeChange {
             _ => &value,
         };
         let is_cast = *operand == build::column(name);
-        let change = TypeChange { old, new, ty, value, is_cast, keeps_type: false };
+        let change = TypeChange { old, new, ty, value, is_cast, only_recomputes: false };
         if using.is_some() && change.old.expression.is_some() {
             let message = "cannot specify USING when altering type of generated column";
             return Err(Error::new(ErrorKind::InvalidTableDefinition, message));
@@ -69,7 +69,7 @@ impl TypeChange {
     pub(super) fn of_values(binder: &Binder<'_>, old: &Column, value: &Expr) -> Result<Self> {
         let ty = ColumnType::of(binder.catalog, &old.ty, old.declared)?;
         let new = rebuild::same_type(old);
-        Ok(TypeChange { old: old.clone(), new, ty, value: value.clone(), is_cast: false, keeps_type: true })
+        Ok(TypeChange { old: old.clone(), new, ty, value: value.clone(), is_cast: false, only_recomputes: true })
     }
 
     fn check_value(&self, binder: &Binder<'_>, table: &Table, has_using: bool) -> Result<()> {
@@ -252,7 +252,7 @@ fn check_dependent(binder: &Binder<'_>, change: &TypeChange, dependent: &ObjectI
     let (usage, rule) = match dependent {
         ObjectId::Index(..) | ObjectId::Constraint(..) => return Ok(()),
         // These know the column only by its name. Triggers and publications have its ID, which a shadow column changes.
-        ObjectId::Relation(_) | ObjectId::Policy(..) | ObjectId::Routine(_) if change.keeps_type => return Ok(()),
+        ObjectId::Relation(_) | ObjectId::Policy(..) | ObjectId::Routine(_) if change.only_recomputes => return Ok(()),
         ObjectId::Auxiliary(id) => {
             let statistics = catalog.auxiliaries().get(id).and_then(|object| object.statistics());
             let keeps_type = change.new.ty == change.old.ty && change.new.declared == change.old.declared;
