@@ -1,6 +1,6 @@
 //! `atoll serve`: runs a server in the foreground, from startup to graceful shutdown.
 //!
-//! A cluster node that replaces a damaged store executes itself again, so it needs no supervisor.
+//! A server executes itself again after an error of its disk, or to replace a damaged store, so it needs no supervisor.
 //!
 //! Invariant: after SIGTERM or Ctrl-C, running statements have `shutdown_grace` to finish. A second signal stops the
 //! server immediately. No acknowledged commit is lost in either case, because durability never depends on a clean

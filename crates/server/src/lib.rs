@@ -16,6 +16,7 @@ mod components;
 pub mod config;
 mod cpu;
 mod directory;
+mod disk_errors;
 mod gauges;
 pub mod memory;
 mod offline;

@@ -19,6 +19,7 @@ use atoll_ports::scheduler;
 use atoll_ports::session::STACK_BYTES;
 use atoll_ports::site::{ParticipantId, Site};
 use atoll_storage::Store;
+use futures::future::Either;
 use tokio::sync::watch;
 
 use crate::clock::Clock;
@@ -27,7 +28,7 @@ use crate::components::{open_store, store_options};
 use crate::config::ServeConfig;
 use crate::gauges::{self, TransactionCounter};
 use crate::memory::MemorySizes;
-use crate::{cluster, password, process, resources, scrub};
+use crate::{cluster, disk_errors, password, process, resources, scrub};
 
 /// The participant ID of this process's embedded sites, which commit together as a single participant.
 const LOCAL_PARTICIPANT: ParticipantId = ParticipantId(0);
@@ -43,7 +44,7 @@ pub struct RunningServer {
 /// The backend behind the listeners.
 enum Backend {
     /// A standalone server.
-    Standalone(Arc<Node>),
+    Standalone(Arc<Node>, Arc<DiskProbe>),
     /// A node of a cluster.
     Clustered(cluster::RunningNode),
 }
@@ -51,7 +52,7 @@ enum Backend {
 impl Backend {
     fn transaction_counter(&self) -> TransactionCounter {
         match self {
-            Backend::Standalone(node) => {
+            Backend::Standalone(node, _) => {
                 let node = Arc::downgrade(node);
                 Box::new(move || node.upgrade().map_or(0, |node| node.open_transactions()))
             }
@@ -92,17 +93,9 @@ impl RunningServer {
 
     /// Resolves when the process must shut down and start again, because of a damaged store or an error of the disk.
     pub fn restart_requested(&self) -> impl Future<Output = ()> + use<> {
-        let must_restart = match &self.backend {
-            Backend::Standalone(_) => None,
-            Backend::Clustered(member) => Some(member.must_restart()),
-        };
-        async move {
-            if let Some(mut must_restart) = must_restart
-                && must_restart.wait_for(|must_restart| *must_restart).await.is_ok()
-            {
-                return;
-            }
-            std::future::pending().await
+        match &self.backend {
+            Backend::Standalone(_, disk) => Either::Left(Standalone::restart_requested(&self.store, disk)),
+            Backend::Clustered(member) => Either::Right(member.restart_requested()),
         }
     }
 
@@ -120,7 +113,7 @@ impl RunningServer {
         // The handle keeps the SQL engine alive, which must not outlive the node.
         drop(self.front);
         match self.backend {
-            Backend::Standalone(node) => {
+            Backend::Standalone(node, _) => {
                 if let Err(error) = node.close().await {
                     tracing::warn!(%error, "could not close the node cleanly; no acknowledged commit is lost");
                 }
@@ -222,10 +215,15 @@ impl Standalone {
         node.set_spill_space(workspace.spill_space());
         let database = atoll_front::always_available(Arc::new(sql_engine(node.clone(), workspace, config)));
         let disk = Arc::new(DiskProbe::default());
-        let open_transactions = Backend::Standalone(node.clone()).transaction_counter();
+        let open_transactions = Backend::Standalone(node.clone(), disk.clone()).transaction_counter();
         // An idle server leaves its disk alone.
         disk.start(store, config.data.clone(), move || open_transactions() > 0)?;
         Ok(Standalone { node, database, disk })
+    }
+
+    /// Resolves when the process must start again, because of an error of the disk.
+    pub(crate) fn restart_requested(store: &Arc<Store>, disk: &Arc<DiskProbe>) -> impl Future<Output = ()> + use<> {
+        disk_errors::wait_until_restart_helps(Arc::downgrade(store), disk.clone(), || false)
     }
 }
 
@@ -266,7 +264,7 @@ pub async fn start(config: &ServeConfig) -> Result<RunningServer, StartError> {
             let first_password = initial_password(config)?;
             let front = front(config)?;
             let password_pending = password::set_in_background(database.clone(), first_password);
-            let backend = Backend::Standalone(node.clone());
+            let backend = Backend::Standalone(node.clone(), disk.clone());
             let process = Arc::new(StandaloneProcess { node, clock: Clock::new(store.clone()), disk });
             let front = atoll_front::serve(FrontConfig { password_pending, ..front }, database, process).await?;
             (backend, front)

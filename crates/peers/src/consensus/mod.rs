@@ -263,9 +263,9 @@ impl Consensus {
         self.peer.call_leader(&LeaderRequest::Remove(u64::from(node.0)), CLUSTER_REQUEST_TIMEOUT).await.map(|_| ())
     }
 
-    /// Returns false once an error has stopped this node's replica. Only a restart resumes it.
-    pub fn is_running(&self) -> bool {
-        self.peer.check_running().is_ok()
+    /// Returns true if an error has stopped this node's replica. Only a restart resumes it.
+    pub fn has_failed(&self) -> bool {
+        self.peer.check_running().is_err_and(|error| error.kind() != ErrorKind::AdminShutdown)
     }
 
     /// Returns a watch that becomes true when peers report that this node has been removed.

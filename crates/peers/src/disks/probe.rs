@@ -32,6 +32,8 @@ const MIN_FLUSH: Duration = Duration::from_micros(1);
 pub(super) const HANG_TIMEOUT: Duration = Duration::from_secs(3);
 /// Space that must be free beyond the amount at which a group's leader rejects writes.
 const SPACE_MARGIN: u64 = 32 << 20;
+/// The number of consecutive good measurements after which a disk that has failed counts as working.
+const GOOD_MEASUREMENTS: u32 = 8;
 
 /// The recent measurements of a disk. Nodes exchange them, so new fields must be appended.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
@@ -59,6 +61,8 @@ struct Samples {
     measuring_since: Option<Instant>,
     is_requested: bool,
     failures: u32,
+    /// The number of consecutive measurements in which the disk had space and flushed, whatever the store's state.
+    successes: u32,
 }
 
 impl DiskProbe {
@@ -81,10 +85,12 @@ impl DiskProbe {
             while let Some(probe) = probe.upgrade().filter(|_| store.strong_count() > 0) {
                 let is_requested = std::mem::take(&mut probe.0.lock().is_requested);
                 if is_needed() || is_requested {
-                    probe.measure(
-                        || run_queue.waited(),
-                        || flush(&mut file, &directory).is_ok() && accepts_writes(&store),
-                    );
+                    let attempt = || {
+                        let is_working = flush(&mut file, &directory).is_ok() && has_space(&store);
+                        probe.count_success(is_working);
+                        is_working && accepts_writes(&store)
+                    };
+                    probe.measure(|| run_queue.waited(), attempt);
                 } else {
                     probe.0.lock().measuring_since = None;
                 }
@@ -110,6 +116,20 @@ impl DiskProbe {
     /// Makes the probe measure the disk once more, even if the server is idle.
     pub fn request(&self) {
         self.0.lock().is_requested = true;
+    }
+
+    /// Waits until the disk has had free space and has flushed without an error for about two seconds from now on.
+    pub async fn wait_until_working(&self) {
+        self.0.lock().successes = 0;
+        while self.0.lock().successes < GOOD_MEASUREMENTS {
+            self.request();
+            tokio::time::sleep(INTERVAL / 2).await;
+        }
+    }
+
+    fn count_success(&self, is_working: bool) {
+        let mut samples = self.0.lock();
+        samples.successes = if is_working { samples.successes.saturating_add(1) } else { 0 };
     }
 
     /// Returns true if the report covers a whole window, and not only the first flushes after an idle period.
@@ -184,7 +204,11 @@ fn flush(slot: &mut Option<File>, directory: &Path) -> io::Result<()> {
 }
 
 fn accepts_writes(store: &Weak<Store>) -> bool {
-    store.upgrade().is_some_and(|store| store.write_error().is_none() && store.check_free_space(SPACE_MARGIN).is_ok())
+    store.upgrade().is_some_and(|store| store.write_error().is_none()) && has_space(store)
+}
+
+fn has_space(store: &Weak<Store>) -> bool {
+    store.upgrade().is_some_and(|store| store.check_free_space(SPACE_MARGIN).is_ok())
 }
 
 async fn log_hangs(probe: Weak<DiskProbe>) {

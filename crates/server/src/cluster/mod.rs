@@ -57,7 +57,7 @@ use crate::components::StartError;
 use crate::config::ServeConfig;
 use crate::gauges::TransactionCounter;
 use crate::memory::MemorySizes;
-use crate::{components, password};
+use crate::{components, disk_errors, password};
 use healing::{DataDirectory, Healer};
 pub(crate) use healing::{OpenOptions, explain_failed_start, open_store};
 use process::ThisNode;
@@ -228,10 +228,18 @@ async fn start_without_listeners(
     let (availability, availability_watch) = watch::channel(Err(term::no_coordinator()));
     let (request_restart, must_restart) = watch::channel(false);
     let directory = DataDirectory::new(&config.data);
+    let watched = process.clone();
+    let has_replica_failed = move || watched.terms.get().is_some_and(|terms| terms.consensus.has_failed());
+    let disk_recovered =
+        disk_errors::wait_until_restart_helps(Arc::downgrade(&store), disk.probe().clone(), has_replica_failed);
     let healer = Healer { directory, store, process: process.clone(), transport: transport.clone() };
     let request_reset = request_restart.clone();
     let healer_task = spawn_essential(async move {
-        healer.run().await;
+        tokio::select! {
+            biased;
+            () = healer.run() => {}
+            () = disk_recovered => {}
+        }
         request_reset.send_replace(true);
     });
     let startup = Startup {
@@ -286,9 +294,14 @@ impl RunningNode {
         outcome.map_err(|_| Error::panicked("node startup task panicked"))?
     }
 
-    /// Returns a watch that becomes true when the process must start again, because of damage or an error of the disk.
-    pub fn must_restart(&self) -> watch::Receiver<bool> {
-        self.must_restart.clone()
+    /// Resolves when the process must start again, because of damage or an error of the disk.
+    pub fn restart_requested(&self) -> impl Future<Output = ()> + use<> {
+        let mut must_restart = self.must_restart.clone();
+        async move {
+            if must_restart.wait_for(|must_restart| *must_restart).await.is_err() {
+                std::future::pending().await
+            }
+        }
     }
 
     /// Hands this node's replica groups and the coordinator role to other nodes. `clients` lets the open transactions

@@ -15,6 +15,7 @@ mod disks;
 mod distance;
 mod early_builds;
 mod entries;
+mod failed_writes;
 mod fixture;
 mod idle;
 mod large_commits;

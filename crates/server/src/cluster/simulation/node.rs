@@ -17,7 +17,7 @@ use tokio::sync::Notify;
 use tokio::time::timeout;
 
 use super::client::Client;
-use super::operator::{self, Trouble};
+use super::operator;
 use super::world::{self, World};
 use crate::cluster::process::ThisNode;
 use crate::cluster::statement_runtime::Runtimes;
@@ -137,19 +137,19 @@ async fn run(node: u16, options: NodeOptions, stop: Arc<Notify>, clients: Box<dy
         Err(error) => return handle_failed_start(data, &error),
     };
     let mut clients = clients(server.handle(node)).then(|()| pending::<()>()).boxed_local();
-    let trouble = tokio::select! {
+    let stays_damaged = tokio::select! {
         biased;
-        () = stop.notified() => None,
-        () = server.restart_requested() => None,
-        trouble = operator::wait_for_trouble(node, &server.store, server.handle(node).process) => Some(trouble),
-        () = &mut clients => None,
+        () = stop.notified() => false,
+        () = server.restart_requested() => false,
+        () = operator::wait_for_lasting_damage(node, &server.store) => true,
+        () = &mut clients => false,
     };
-    tracing::info!(node, ?trouble, "stopping");
+    tracing::info!(node, stays_damaged, "stopping");
     STOPPING_NODES.lock().insert(node);
     if timeout(SHUTDOWN_TIMEOUT, Box::pin(server.shutdown(clients))).await.is_err() {
         tracing::info!(node, "exiting before the shutdown is complete");
     }
-    if trouble == Some(Trouble::StaysDamaged) {
+    if stays_damaged {
         operator::clear_damage(data);
     }
 }
@@ -211,12 +211,10 @@ impl Server {
     }
 
     async fn restart_requested(&self) {
-        if let Backend::Clustered(member, _) = &self.backend
-            && member.must_restart().wait_for(|must_restart| *must_restart).await.is_ok()
-        {
-            return;
+        match &self.backend {
+            Backend::Standalone(standalone) => Standalone::restart_requested(&self.store, &standalone.disk).await,
+            Backend::Clustered(member, _) => member.restart_requested().await,
         }
-        pending().await
     }
 
     async fn shutdown(self, clients: Clients) {

@@ -1,0 +1,40 @@
+//! Restarts a server after an error of its disk.
+//!
+//! After a failed write, the state of the files is unknown, so the store rejects writes until it is opened again. A
+//! failed read can stop a node's replica of the cluster's state. Only a new process resumes either.
+//!
+//! Invariant: the server keeps serving reads until its disk works again. A damaged store causes no restart here, because
+//! it might not open.
+
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use atoll_model::probes;
+use atoll_peers::disks::DiskProbe;
+use atoll_ports::ticks;
+use atoll_storage::Store;
+
+const CHECK_INTERVAL: Duration = Duration::from_millis(600);
+
+/// Waits until the store rejects writes or `has_replica_failed`, and then until the disk works again.
+pub(crate) async fn wait_until_restart_helps(
+    store: Weak<Store>,
+    disk: Arc<DiskProbe>,
+    has_replica_failed: impl Fn() -> bool,
+) {
+    let needs_restart = || {
+        let Some(store) = store.upgrade() else { return false };
+        store.damage().is_none() && (store.write_error().is_some() || has_replica_failed())
+    };
+    loop {
+        if needs_restart() {
+            tracing::warn!("an error of the disk has stopped writes; this server restarts once the disk works again");
+            disk.wait_until_working().await;
+            if needs_restart() {
+                probes::rare("disk: a server restarts itself after an error");
+                return;
+            }
+        }
+        ticks::pause(CHECK_INTERVAL).await;
+    }
+}
