@@ -9,7 +9,7 @@ use std::sync::Once;
 /// The exit code of a Rust test program after a failure.
 const FAILURE: i32 = 101;
 
-/// Call this before a node is opened.
+/// Call this before a node is opened. The tests of `session` and `peers` include this file too.
 pub fn exit_on_defect() {
     static INSTALLATION: Once = Once::new();
     INSTALLATION.call_once(|| {
@@ -30,7 +30,7 @@ pub fn exit_on_defect() {
 
 /// Tests report their own failures with errors and panics too, and must then stop their servers.
 fn is_test_code(place: &Location<'_>) -> bool {
-    ["crates/node/tests/", "crates/testing/"].iter().any(|folder| place.file().starts_with(folder))
+    place.file().starts_with("crates/testing/") || place.file().split('/').nth(2) == Some("tests")
 }
 
 fn exit(defect: &str) -> ! {

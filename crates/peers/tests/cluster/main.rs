@@ -5,6 +5,8 @@
 //! quickly. Safety properties are checked continuously.
 
 mod coordinator;
+#[path = "../../../node/tests/node/defects.rs"]
+mod defects;
 mod membership;
 mod process;
 mod registry;

@@ -1,6 +1,8 @@
 //! Tests for the replicated state machine through its public interface, with partitions, crashes and restarts.
 
 mod cluster;
+#[path = "../../../node/tests/node/defects.rs"]
+mod defects;
 mod interrupted_snapshot;
 mod leases;
 mod upgrade;
