@@ -63,7 +63,7 @@ pub(super) fn stopped(fatal: &Fatal<u64>) -> Error {
     match fatal {
         Fatal::Stopped => Error::new(ErrorKind::AdminShutdown, "this node's replica of the cluster's state is closed"),
         fatal => Error::new(ErrorKind::Io, format!("this node's replica of the cluster's state has stopped: {fatal}"))
-            .hint("Fix the cause. The node then restarts itself."),
+            .hint("Fix the cause, and restart the node unless it restarts itself."),
     }
 }
 

@@ -85,6 +85,10 @@ impl DiskProbe {
             while let Some(probe) = probe.upgrade().filter(|_| store.strong_count() > 0) {
                 let is_requested = std::mem::take(&mut probe.0.lock().is_requested);
                 if is_needed() || is_requested {
+                    if !accepts_writes(&store) {
+                        // Overwriting a block succeeds even if no file can be created or grow.
+                        file = None;
+                    }
                     let attempt = || {
                         let is_working = flush(&mut file, &directory).is_ok() && has_space(&store);
                         probe.count_success(is_working);

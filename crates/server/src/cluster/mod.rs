@@ -44,7 +44,7 @@ use atoll_front::{Availability, FrontConfig, FrontHandle, Unavailable};
 use atoll_model::{Error, ErrorKind, NodeId, Result};
 use atoll_node::membership;
 use atoll_peers::bootstrap::Bootstrap;
-use atoll_peers::consensus::StoredState;
+use atoll_peers::consensus::{Consensus, StoredState};
 use atoll_peers::disks::DiskMonitor;
 use atoll_peers::marks::HighWaterMarks;
 use atoll_ports::task::{self, Task, TaskScope, spawn_essential};
@@ -228,8 +228,9 @@ async fn start_without_listeners(
     let (availability, availability_watch) = watch::channel(Err(term::no_coordinator()));
     let (request_restart, must_restart) = watch::channel(false);
     let directory = DataDirectory::new(&config.data);
-    let watched = process.clone();
-    let has_replica_failed = move || watched.terms.get().is_some_and(|terms| terms.consensus.has_failed());
+    let consensus = Arc::new(OnceLock::<Arc<Consensus>>::new());
+    let watched = consensus.clone();
+    let has_replica_failed = move || watched.get().is_some_and(|consensus| consensus.has_failed());
     let disk_recovered =
         disk_errors::wait_until_restart_helps(Arc::downgrade(&store), disk.probe().clone(), has_replica_failed);
     let healer = Healer { directory, store, process: process.clone(), transport: transport.clone() };
@@ -258,7 +259,7 @@ async fn start_without_listeners(
         statements,
         background,
         event_loop: event_loop_handle.unwrap_or_else(Handle::current),
-        consensus: OnceLock::new(),
+        consensus,
         started_at: tokio::time::Instant::now(),
         request_restart,
     };

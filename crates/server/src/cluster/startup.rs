@@ -36,8 +36,8 @@ use super::site_host::EmbeddedSiteHost;
 use super::statement_runtime::create_on;
 use super::term::TermManager;
 use super::{groups, majority_errors, recovery, releases, waiting};
-use crate::components;
 use crate::config::ServeConfig;
+use crate::{components, disk_errors};
 
 /// The ID of the default site. Node-local values can be accessed through any embedded site.
 const FIRST_SITE: SiteId = SiteId(1);
@@ -68,7 +68,7 @@ pub(super) struct Startup {
     pub(super) set_cluster: Box<dyn Fn(ClusterId) + Send + Sync>,
     pub(super) process: Arc<ThisNode>,
     pub(super) availability: watch::Sender<Availability>,
-    pub(super) consensus: OnceLock<Arc<Consensus>>,
+    pub(super) consensus: Arc<OnceLock<Arc<Consensus>>>,
     pub(super) started_at: Instant,
     pub(super) request_restart: watch::Sender<bool>,
 }
@@ -88,7 +88,7 @@ impl Startup {
             },
         };
         tracing::error!(detail = error.detail_text(), hint = error.hint_text(), "{}", error.message());
-        let is_disk_error = matches!(error.kind(), ErrorKind::Io | ErrorKind::DiskFull);
+        let is_disk_error = disk_errors::is_disk_error(&error);
         self.availability.send_modify(|published| *published = Err(Unavailable::Indefinite(error)));
         report_started(&mut started);
         self.halt().await;

@@ -781,7 +781,9 @@ fn reject_writes(shared: &Shared, error: Error) {
 /// Rejects all further writes because of an error of the LSM engine, and returns that error for its client.
 fn disable_writes(shared: &Shared, error: &fjall::Error) -> Error {
     let cause = lsm_error("writing the journal in", &shared.dir, error);
-    let hint = cause.hint_text().unwrap_or("Fix the cause. Atoll then restarts itself. Reads are not affected.");
+    let hint = cause
+        .hint_text()
+        .unwrap_or("Fix the cause, and restart Atoll unless it restarts itself. Reads are not affected.");
     let message = format!("writes are disabled after an earlier write failure: {}", cause.message());
     reject_writes(shared, cause.reworded(message).hint(hint));
     cause

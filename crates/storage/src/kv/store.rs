@@ -94,6 +94,9 @@ impl Store {
         let dir = dir.as_ref().to_path_buf();
         create_private(&dir).map_err(|e| io_error("creating data directory", &dir, &e))?;
         let lock = lock(&dir)?;
+        // After a failed flush, Linux keeps pages that the disk lacks. New commits must not follow them in a log.
+        crate::page_cache::evict_directory(&dir.join(LSM_DIRECTORY), 0);
+        crate::page_cache::evict_directory(&dir.join(log::DIRECTORY), 0);
         let survey = Survey::before_opening(&dir)?;
         let log = NodeLog::open(dir.join(log::DIRECTORY), LogOptions::new(options.disk_reserve))?;
         let lsm = dir.join(LSM_DIRECTORY);

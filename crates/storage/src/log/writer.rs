@@ -83,7 +83,7 @@ impl Shared {
         self.write_error.get_or_init(|| {
             cause
                 .reworded(format!("writes are disabled after an earlier write failure: {}", cause.message()))
-                .hint("Fix the cause. Atoll then restarts itself. Reads are not affected.")
+                .hint("Fix the cause, and restart Atoll unless it restarts itself. Reads are not affected.")
         });
     }
 }

@@ -27,6 +27,9 @@ async fn write_continually(handle: NodeHandle, observations: &Mutex<Observations
     let starts = observations.lock().starts + 1;
     *observations.lock() = Observations { starts, ..Observations::default() };
     let mut client = handle.client();
+    if handle.process.strong_count() > 0 {
+        client.wait_for_sites().await;
+    }
     let writing = async {
         loop {
             if client.query("CREATE TABLE IF NOT EXISTS t (n int); INSERT INTO t VALUES (1)").await.is_ok() {
@@ -58,8 +61,8 @@ fn simulate(seed: u64, size: u16, options: fn(u16) -> NodeOptions) -> Result<(),
 
     cluster.world.set_disk(VICTIM, DiskFaults { errors_per_mille: 1000, ..DiskFaults::default() });
     cluster.run_until("the store rejects writes", RECOVERY_TIMEOUT, || observations.lock().rejects_writes)?;
-    cluster.run_for(Duration::from_secs(6));
-    assert!(!node::is_stopping(VICTIM), "the server has stopped while its disk failed");
+    let stopped = cluster.run_until("the server stops", Duration::from_secs(15), || node::is_stopping(VICTIM));
+    assert!(stopped.is_err(), "the server has stopped while its disk failed");
 
     cluster.world.set_disk(VICTIM, DiskFaults::default());
     cluster.run_until("a new process writes", RECOVERY_TIMEOUT, || {

@@ -1,7 +1,7 @@
 //! The phases of one run: the setup, the faults, the recovery and the checks.
 //!
 //! Invariant under test: within [`WRITE_TIMEOUT`] of the end of the faults, every node writes again, and every group
-//! and table is available. Every statement returns. An operator only restarts a node whose disk has returned errors.
+//! and table is available. Every statement returns. An operator acts only if failed reads look like damage.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
