@@ -78,7 +78,7 @@ pub static HOT: Column = Column {
 };
 
 /// The columns of which a schema has a few.
-pub static OPTIONAL: [Column; 14] = [
+pub static OPTIONAL: [Column; 17] = [
     Column {
         name: "big",
         sql_type: "bigint",
@@ -138,6 +138,7 @@ pub static OPTIONAL: [Column; 14] = [
             index("(@ text_pattern_ops)", "@ LIKE # || '%'"),
             index("USING hash (@)", "@ = #"),
             index("USING spgist (@)", "@ = #"),
+            index("USING bloom (@)", "@ = #"),
             index("USING gin (@ gin_trgm_ops)", "@ ILIKE '%' || # || '%'"),
             index("USING gist (@ gist_trgm_ops)", "@ LIKE # || '%'"),
         ],
@@ -200,6 +201,41 @@ pub static OPTIONAL: [Column; 14] = [
         conditions: &["@ @@ 'cat'", "@ @@ 'cat:*'", "@ @@ '!dog'", "@ @@ 'cat <-> dog'", "@ = #"],
         aggregates: &["sum(length(@))"],
         indexes: &[index("USING gin (@)", "@ @@ 'cat:*' AND @ <> #"), index("USING gist (@)", "@ @@ 'dog' AND @ <> #")],
+    },
+    Column {
+        name: "place",
+        sql_type: "point",
+        values: &["point(0, 0)", "point(1, 1)", "point(-1.5, 2)", "point(1e10, -1e10)"],
+        changes: &["#", "@ + #", "@ * point(0, 1)"],
+        conditions: &["@ ~= #", "@ <@ box(point(0, 0), #)", "@ << #", "@ <@ circle(#, 1.5)", "@ IS NULL"],
+        aggregates: &["count(@)"],
+        indexes: &[
+            index("USING gist (@)", "@ <@ box(point(0, 0), #)"),
+            index("USING gist (@)", "@ <@ circle(#, 1.5)"),
+            index("USING spgist (@)", "@ ~= #"),
+        ],
+    },
+    Column {
+        name: "address",
+        sql_type: "inet",
+        values: &["inet '10.0.0.0/8'", "inet '10.1.2.3'", "inet '10.1.2.3/16'", "inet '0.0.0.0/0'", "inet '::1'"],
+        changes: &["#", "network(@)", "set_masklen(@, 16)"],
+        conditions: &["@ <<= #", "@ >> #", "@ && #", "@ = #", "@ < #"],
+        aggregates: &["min(@)", "count(DISTINCT @)"],
+        indexes: &[
+            index("(@)", "@ <<= #"),
+            index("USING gist (@ inet_ops)", "@ && #"),
+            index("USING spgist (@)", "@ >>= #"),
+        ],
+    },
+    Column {
+        name: "route",
+        sql_type: "ltree",
+        values: &["''::ltree", "'a'::ltree", "'a.b'::ltree", "'ab'::ltree", "'b.a.b'::ltree"],
+        changes: &["#", "@ || #"],
+        conditions: &["@ <@ #", "@ @> #", "@ ~ '*.b'", "@ = #", "@ < #"],
+        aggregates: &["sum(nlevel(@))"],
+        indexes: &[index("(@)", "@ >= #"), index("USING gist (@)", "@ <@ #"), index("USING gist (@)", "@ @> #")],
     },
     Column {
         name: "moment",

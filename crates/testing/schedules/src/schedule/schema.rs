@@ -16,6 +16,7 @@ pub const VIEW_SCHEMA: &str = "views";
 /// What every schema needs.
 pub const PRELUDE: &str = "CREATE ROLE member; CREATE SCHEMA views; GRANT USAGE ON SCHEMA views TO member; \
                            CREATE EXTENSION btree_gin; CREATE EXTENSION btree_gist; CREATE EXTENSION pg_trgm; \
+                           CREATE EXTENSION bloom; CREATE EXTENSION ltree; \
                            CREATE FUNCTION log_copies(total bigint) RETURNS bigint LANGUAGE plpgsql AS $$ BEGIN \
                            FOR n IN 1..5 LOOP INSERT INTO log VALUES (concat('copy ', n, ' of ', total)); END LOOP; \
                            RETURN total + 1; END $$";
@@ -111,6 +112,7 @@ pub struct Trigger {
     pub name: &'static str,
     /// What follows `CREATE` up to `EXECUTE`. `#` stands for the name, and `@` for the table.
     pub definition: &'static str,
+    /// The statements of its function, in which `@` stands for the table.
     pub body: &'static str,
 }
 
@@ -121,7 +123,7 @@ pub static COUNTING_TRIGGER: Trigger = Trigger {
     body: "UPDATE a SET v = v + 1 WHERE id = coalesce(NEW.id, OLD.id); RETURN NULL;",
 };
 
-pub static TRIGGERS: [&Trigger; 7] = [
+pub static TRIGGERS: [&Trigger; 9] = [
     &COUNTING_TRIGGER,
     &Trigger {
         name: "add_old_value",
@@ -143,6 +145,17 @@ pub static TRIGGERS: [&Trigger; 7] = [
         name: "log_after",
         definition: "TRIGGER # AFTER INSERT OR UPDATE OR DELETE ON @ FOR EACH ROW",
         body: "INSERT INTO log VALUES (concat('after ', TG_OP, OLD, NEW)); RETURN NULL;",
+    },
+    // These read only the locked row, because any other would depend on the order of the rows and of the waiters.
+    &Trigger {
+        name: "store_read_value",
+        definition: "TRIGGER # BEFORE UPDATE ON @ FOR EACH ROW",
+        body: "NEW.v = (NEW.v + (SELECT v FROM public.@ WHERE id = OLD.id)) % 5; RETURN NEW;",
+    },
+    &Trigger {
+        name: "log_stored_row",
+        definition: "TRIGGER # AFTER INSERT OR UPDATE ON @ FOR EACH ROW",
+        body: "INSERT INTO log SELECT concat('stored ', id, ' ', v) FROM public.@ WHERE id = NEW.id; RETURN NULL;",
     },
     &Trigger {
         name: "log_statement",
@@ -248,11 +261,13 @@ impl Schema {
             statements
                 .push(format!("CREATE INDEX {id}_{position} ON {id} {}", fill(index.definition, column.name, "")));
         }
-        for Trigger { name: function, definition, body } in &table.triggers {
+        for Trigger { name: trigger, definition, body } in &table.triggers {
+            let function = format!("{trigger}_{id}");
+            let body = fill(body, &name, "");
             statements.push(format!(
                 "CREATE OR REPLACE FUNCTION {function}() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN {body} END $$"
             ));
-            statements.push(format!("CREATE {} EXECUTE FUNCTION {function}()", fill(definition, &name, function)));
+            statements.push(format!("CREATE {} EXECUTE FUNCTION {function}()", fill(definition, &name, trigger)));
         }
         if !table.policies.is_empty() {
             statements.push(format!("ALTER TABLE {id} ENABLE ROW LEVEL SECURITY"));
