@@ -28,6 +28,9 @@ const MAX_ERROR_BYTES: usize = 1024;
 /// The time in microseconds after which a node that has not stopped loses its turn.
 pub const LEAVE_TIMEOUT: i64 = 120_000_000;
 
+/// The time in microseconds for which a node waits for [draining](Copies::Draining) data.
+pub const DRAIN_TIMEOUT: i64 = 300_000_000;
+
 /// The stage of a reset.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum ResetState {
@@ -140,6 +143,9 @@ pub enum Copies {
     /// The replicas that have everything, by their nodes. `None` stands for an external database. The list is empty if
     /// they could not continue without the node.
     Complete(Vec<Option<NodeId>>),
+    /// There are none, but the data is being copied from the node. The damage may prevent that, so the node waits only
+    /// for [`DRAIN_TIMEOUT`]. Such data must not be rows, and its loss must be reported.
+    Draining,
 }
 
 /// What the cluster was found to have without a node, after the node's report had arrived.
@@ -189,7 +195,11 @@ impl Ledger {
         }
         let obstacle = match report.situation {
             Situation::Found => None,
-            Situation::Serving | Situation::Stopped => self.find_obstacle(node, evidence, now),
+            Situation::Serving => {
+                self.find_obstacle(node, evidence, now).or_else(|| self.find_draining(node, evidence, now))
+            }
+            // Nothing can be copied from a node that has stopped.
+            Situation::Stopped => self.find_obstacle(node, evidence, now),
         };
         let state = match (report.situation, &obstacle) {
             (Situation::Serving, None) => ResetState::Leaving,
@@ -263,7 +273,15 @@ impl Ledger {
         evidence.data.iter().find_map(|(name, copies)| match copies {
             Copies::Complete(holders) if holders.is_empty() => Some(Obstacle::Unconfirmed(name.clone())),
             Copies::Complete(holders) if holders.iter().all(is_damaged) => Some(Obstacle::AllDamaged(name.clone())),
-            Copies::Complete(_) | Copies::Insufficient => None,
+            Copies::Complete(_) | Copies::Insufficient | Copies::Draining => None,
         })
+    }
+
+    fn find_draining(&self, node: NodeId, evidence: &Evidence, now: i64) -> Option<Obstacle> {
+        let (name, _) = evidence.data.iter().find(|(_, copies)| matches!(copies, Copies::Draining))?;
+        let obstacle = Some(Obstacle::Unconfirmed(name.clone()));
+        // A repeated refusal does not change the record.
+        let has_waited = |reset: &Reset| reset.obstacle == obstacle && now - reset.changed_at >= DRAIN_TIMEOUT;
+        if self.open_reset(node).is_some_and(has_waited) { None } else { obstacle }
     }
 }

@@ -12,7 +12,8 @@
 use atoll_model::{NodeId, SiteId};
 use atoll_protocol::group::{Driver, MemberLog, MemberResponse, MemberRole, QuorumConfig, Request};
 use atoll_protocol::reset::{
-    Copies, Evidence, LEAVE_TIMEOUT, Ledger, MAX_CLOSED_RESETS, Obstacle, Report, ResetState, Situation, Verdict,
+    Copies, DRAIN_TIMEOUT, Evidence, LEAVE_TIMEOUT, Ledger, MAX_CLOSED_RESETS, Obstacle, Report, ResetState, Situation,
+    Verdict,
 };
 use atoll_sim::Rng;
 
@@ -306,6 +307,24 @@ fn node_keeps_its_store_if_all_other_replicas_are_damaged() {
     send(&mut ledger, 0, Situation::Stopped, &[1]);
     assert_eq!(ledger, refused, "a repeated refusal writes nothing");
     assert_eq!(send(&mut ledger, 0, Situation::Stopped, &[1, 2]), Verdict::Accepted);
+}
+
+#[test]
+fn wait_for_draining_data_is_limited_and_begins_after_other_obstacles() {
+    let mut ledger = Ledger::default();
+    let mut ask = |situation: Situation, holders: &[usize], now: i64| {
+        let report = Report { error: String::new(), situation, version: ledger.version_of(id(0)) };
+        let holders = Copies::Complete(holders.iter().map(|holder| Some(id(*holder))).collect());
+        let data = vec![("log".into(), Copies::Draining), ("t".into(), holders)];
+        let voters = || (0..3).map(id).collect();
+        ledger.handle(id(0), &report, &Evidence { voters: voters(), running: voters(), data }, now)
+    };
+    let refusal = |name: &str| Verdict::Refused(Obstacle::Unconfirmed(name.into()));
+    assert_eq!(ask(Situation::Serving, &[], 0), refusal("t"));
+    assert_eq!(ask(Situation::Serving, &[1], DRAIN_TIMEOUT), refusal("log"));
+    assert_eq!(ask(Situation::Serving, &[1], 2 * DRAIN_TIMEOUT - 1), refusal("log"));
+    assert_eq!(ask(Situation::Serving, &[1], 2 * DRAIN_TIMEOUT), Verdict::Accepted);
+    assert_eq!(ask(Situation::Stopped, &[1], 2 * DRAIN_TIMEOUT), Verdict::Accepted);
 }
 
 #[test]

@@ -2,10 +2,14 @@
 //!
 //! Invariant: a copy counts only if its site has responded during the examination.
 
-use super::replicas::mark_damaged_site_stale;
+use super::replicas::{apply_replica_change, mark_damaged_site_stale};
+use crate::shared::change_log::records;
 use crate::shared::context::NodeContext;
 use crate::sites::groups::Roster;
-use atoll_model::{Catalog, Error, ErrorKind, Fragment, NodeId, Result, Site as Definition, SiteId, Table};
+use atoll_model::{
+    Catalog, CatalogCommand, Error, ErrorKind, Fragment, NodeId, RepartitionStep, Result, Site as Definition, SiteId,
+    Table, probes,
+};
 use atoll_ports::join::join_all;
 use atoll_protocol::reset::Copies;
 use std::collections::BTreeSet;
@@ -38,6 +42,7 @@ impl<'a> DamagedNode<'a> {
         if !data.iter().any(|(_, copies)| matches!(copies, Copies::Insufficient)) {
             let groups = self.groups().await?;
             data.extend(self.hint_copies().await?);
+            data.extend(self.change_copies().await?);
             data.extend(join_all(groups.into_iter().map(|group| self.group_copies(group))).await);
         }
         Ok(data)
@@ -45,6 +50,7 @@ impl<'a> DamagedNode<'a> {
 
     /// Takes the node's replicas of write-all tables out of service, so that none can become the last serving one.
     pub(crate) async fn retire_replicas(&self) -> Result<()> {
+        self.abort_repartitions().await?;
         for site in self.sites() {
             mark_damaged_site_stale(self.node, site).await?;
         }
@@ -57,6 +63,22 @@ impl<'a> DamagedNode<'a> {
                 format!("table \"{}\" still needs its replica on node {}", table.name, self.id),
             )),
         }
+    }
+
+    /// Aborts the repartitions with a target on the node. Their switch does not need the node, and would leave rows
+    /// only there. Fails if a switch comes first.
+    async fn abort_repartitions(&self) -> Result<()> {
+        let is_local = |target: &Fragment| target.all_replicas().any(|site| self.owns(site));
+        let has_local_target = |table: &&Arc<Table>| table.target_fragments().iter().any(is_local);
+        for id in self.catalog.tables().keys() {
+            // Co-located tables share one repartition, which may be aborted already.
+            let catalog = self.node.catalog.latest();
+            let Some(table) = catalog.tables().get(id).filter(has_local_target) else { continue };
+            probes::rare("healing: a reset aborts a repartition");
+            let abort = CatalogCommand::Repartition { table: table.name.clone(), step: RepartitionStep::Abort };
+            apply_replica_change(self.node, abort).await?;
+        }
+        Ok(())
     }
 
     /// Returns true if all of the node's replicas serve, and all of its members count toward their quorums.
@@ -133,6 +155,15 @@ impl<'a> DamagedNode<'a> {
             }
         }
         Ok(data)
+    }
+
+    /// Reports the changes that only the node's outboxes have. A move or a backfill copies rows, but not their changes.
+    async fn change_copies(&self) -> Result<Option<(String, Copies)>> {
+        if !records::has_unread_changes(self.node, &self.sites()).await? {
+            return Ok(None);
+        }
+        probes::rare("healing: a damaged node waits for the change log");
+        Ok(Some(("recent changes for the change log".to_owned(), Copies::Draining)))
     }
 
     /// Returns the site if it responds.

@@ -38,6 +38,21 @@ pub(super) fn coverage(records: &[CatalogRecord], through: Stamp, is_readable: i
     coverage
 }
 
+/// Returns true if some changes from the first record on may be only at `sites`.
+pub(super) fn depends_on(records: &[CatalogRecord], sites: &[SiteId]) -> bool {
+    let mut lost_later = Vec::<SiteId>::new();
+    for record in records.iter().rev() {
+        for placement in &record.placements {
+            let mut intact = placement.iter().filter(|site| !lost_later.contains(site)).peekable();
+            if intact.peek().is_some() && intact.all(|site| sites.contains(site)) {
+                return true;
+            }
+        }
+        lost_later.extend(&record.effects.lost_sites);
+    }
+    false
+}
+
 /// Returns the span that follows `after` and ends at `limit` or earlier. `first` is its first transaction.
 pub(super) fn next_span(records: &[CatalogRecord], after: Stamp, first: Option<Stamp>, limit: Stamp) -> Span {
     // A segment must span more than a round of the archiver, which would otherwise never catch up.
@@ -77,5 +92,18 @@ mod tests {
         assert_eq!(without(2, &[record(1, &[&[1, 2]], &[]), record(10, &[], &[1])]), needs(2));
         assert_eq!(without(0, &[record(1, &[&[1]], &[]), record(10, &[], &[1])]), Coverage::Lost);
         assert_eq!(without(0, &[record(1, &[&[2]], &[1]), record(2, &[&[1]], &[])]), Coverage::Complete);
+    }
+
+    #[test]
+    fn log_depends_on_a_site_that_has_been_the_only_intact_replica() {
+        let depends = |site: u32, records: &[CatalogRecord]| depends_on(records, &[SiteId(site)]);
+        let backfilled = [record(1, &[&[2]], &[]), record(2, &[&[1, 2]], &[])];
+        assert!(depends(2, &backfilled));
+        assert!(!depends(1, &backfilled));
+        assert!(!depends(2, &backfilled[1..]));
+        // One consumer may have passed the loss of site 3, and still need site 2.
+        let after_loss = [record(1, &[&[3], &[2, 3]], &[]), record(2, &[&[1]], &[3])];
+        assert!(depends(2, &after_loss));
+        assert!(!depends(3, &after_loss));
     }
 }

@@ -6,6 +6,7 @@
 
 use super::catalogs::{self, ChainPosition};
 use super::keys::{FORMAT, PREFIX, key};
+use super::plan;
 use crate::cluster::term::NodeRequest;
 use crate::metadata::persist;
 use crate::shared::context::NodeContext;
@@ -227,6 +228,14 @@ pub(super) fn placements(catalog: &Catalog) -> BTreeSet<Vec<SiteId>> {
         }
     }
     placements
+}
+
+/// Returns true if the archive or the stream may have yet to read changes that only `sites` have.
+pub(crate) async fn has_unread_changes(node: &NodeContext, sites: &[SiteId]) -> Result<bool> {
+    let Some(log) = node.catalog.latest().logging().id() else { return Ok(false) };
+    let home = node.home.branch().await?;
+    let records = list_from(&*home, log, last_passed(&*home, log)?)?;
+    Ok(plan::depends_on(&records, sites))
 }
 
 /// Waits for a limited time until neither the archive nor the stream needs a site's outbox.

@@ -1,10 +1,11 @@
 //! Lets a test run statements on simulated nodes from outside, so that it reads as a script between its faults.
 
 use std::collections::VecDeque;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use atoll_model::Row;
+use atoll_model::{Error, ErrorKind, Row};
+use atoll_storage::Store;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -25,6 +26,8 @@ struct Mailbox {
     statements: Mutex<VecDeque<String>>,
     submitted: Notify,
     results: Mutex<Vec<Result<Vec<Row>, String>>>,
+    /// The store of the node's latest process.
+    store: Mutex<Weak<Store>>,
 }
 
 impl Mailbox {
@@ -62,7 +65,9 @@ impl Console {
         let mailboxes: Arc<[Mailbox]> = (0..size).map(|_| Mailbox::default()).collect();
         let shared = mailboxes.clone();
         let cluster = Cluster::start_with(world, size, options, async move |handle| {
-            shared[usize::from(handle.node) - 1].serve(handle.client()).await;
+            let mailbox = &shared[usize::from(handle.node) - 1];
+            *mailbox.store.lock() = handle.store.clone();
+            mailbox.serve(handle.client()).await;
         });
         let mut console = Console { cluster, mailboxes };
         console.await_number(1, "SELECT count(DISTINCT node) FROM atoll.sites", size.into())?;
@@ -77,6 +82,13 @@ impl Console {
         let leaders = "SELECT count(DISTINCT leader) FROM atoll.groups WHERE seal_quorum = 2 AND problem IS NULL";
         self.await_number(node, members, 3 * size)?;
         self.await_number(node, leaders, size)
+    }
+
+    /// Makes a running node take its store for damaged, although all of its files are readable.
+    pub fn report_damage(&self, node: u16) -> Result<(), String> {
+        let store = self.mailboxes[usize::from(node) - 1].store.lock().upgrade().ok_or("the node is not running")?;
+        store.report_damage(Error::new(ErrorKind::DataCorrupted, "a test has reported damage"));
+        Ok(())
     }
 
     /// Queues a statement without waiting for it.

@@ -14,6 +14,7 @@ mod determinism;
 mod disks;
 mod distance;
 mod early_builds;
+mod early_resets;
 mod entries;
 mod failed_writes;
 mod fixture;
