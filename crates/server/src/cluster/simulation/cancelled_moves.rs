@@ -1,4 +1,5 @@
-//! Cancels a move while the promotion of its new replica waits for a lock.
+//! Moves that do not complete: one is cancelled while the promotion of its new replica waits for a lock, and one is
+//! rejected because of a failed build.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -54,5 +55,22 @@ fn promotion_that_a_cancellation_overtakes_is_no_failure() -> Result<(), String>
         let reached = REACHED.lock().clone();
         assert!(reached.contains("backfill: its attempt has ended during the promotion"), "{reached:?}");
         console.await_number(1, "SELECT count(*) FROM atoll.moves WHERE last_error IS NOT NULL", 0)
+    })
+}
+
+#[test]
+fn node_is_removed_once_an_invalid_unique_index_is_dropped() -> Result<(), String> {
+    child::run(Run { seed: 1, trace: Trace::Off }, |seed| {
+        let mut console = Console::start(World::new(seed, fixed_latency(Duration::from_millis(1))), NODES)?;
+        console.query(1, "CREATE TABLE t (id int PRIMARY KEY, u int) TABLESPACE node3")?;
+        console.query(1, "INSERT INTO t VALUES (1, 0), (2, 0)")?;
+        let duplicate = console.query(1, "CREATE UNIQUE INDEX CONCURRENTLY t_u ON t (u)").unwrap_err();
+        assert!(duplicate.ends_with("(23505)"), "{duplicate}");
+
+        let refusal = console.query(1, "REMOVE NODE 3").unwrap_err();
+        assert!(refusal.contains("table \"t\" while a unique index") && refusal.ends_with("(55000)"), "{refusal}");
+        console.query(1, "DROP INDEX t_u")?;
+        console.query(1, "REMOVE NODE 3")?;
+        console.await_number(1, "SELECT count(*) FROM t", 2)
     })
 }

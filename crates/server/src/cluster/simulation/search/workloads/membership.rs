@@ -10,6 +10,7 @@ use atoll_model::{ErrorKind, NodeId, probes};
 use atoll_sim::Rng;
 use parking_lot::Mutex;
 
+use super::indexes;
 use crate::cluster::simulation::client::number;
 use crate::cluster::simulation::search::draw::one_of;
 use crate::cluster::simulation::search::placement;
@@ -66,7 +67,10 @@ impl Workload for Membership {
     }
 
     async fn check(&self, cx: &mut Context) -> Verdict {
-        self.run_tasks(cx).await?;
+        if let Err(failure) = self.run_tasks(cx).await {
+            indexes::drop_failed_unique_builds(cx).await?;
+            return Err(failure);
+        }
         let rows = cx.client.query("SELECT node::bigint FROM atoll.nodes ORDER BY node").await?;
         let listed: Vec<i64> = rows.iter().filter_map(number).collect();
         let expected = cx.roster.nodes();

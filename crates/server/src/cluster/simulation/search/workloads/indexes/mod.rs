@@ -21,6 +21,7 @@ use parking_lot::Mutex;
 use crate::cluster::simulation::search::draw::{one_of, subset};
 use crate::cluster::simulation::search::placement::{self, Placement};
 use crate::cluster::simulation::search::workload::{Context, Failure, Shape, SharedTable, Verdict, Workload, ensure};
+use crate::cluster::simulation::search::workloads::application::text_at;
 use definitions::{Index, Kind};
 use reads::View;
 use rows::{TABLE, Write};
@@ -248,6 +249,21 @@ impl Indexes {
         }
         ensure(plan.contains("Index") && !plan.contains("Seq Scan"), || format!("{index:?} is not used: {plan}"))
     }
+}
+
+/// Drops the invalid unique indexes, which keep the table's rows from moving. No step may be building one.
+pub async fn drop_failed_unique_builds(cx: &mut Context) -> Verdict {
+    let condition = format!("indrelid = to_regclass('{TABLE}') AND indisunique AND NOT indisvalid");
+    let query = format!("SELECT indexrelid::regclass::text FROM pg_index WHERE {condition}");
+    for row in cx.client.query(&query).await? {
+        probes::rare("workload indexes: an operator drops a failed build");
+        match cx.client.query(&format!("DROP INDEX IF EXISTS {}", text_at(&row, 0))).await {
+            // A table with a stale replica cannot be altered.
+            Err(error) if error.kind() == ErrorKind::NotInPrerequisiteState => {}
+            result => drop(result?),
+        }
+    }
+    Ok(())
 }
 
 /// Checks the entries of an index, because writes, a rebuild or a drop would hide wrong ones from the final checks.
