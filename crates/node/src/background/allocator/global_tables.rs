@@ -46,8 +46,10 @@ fn next_command(catalog: &Catalog, table: &Table) -> Option<CatalogCommand> {
         // The change would wait forever for a copy in a group that is gone for good.
         change.sites.iter().flatten().any(|site| !wanted.contains(site)).then_some(LayoutStep::Cancel)?
     } else {
-        let is_idle = table.change_id().is_none() && !table.has_unfinished_parts();
-        if !is_idle || fragment.all_replicas().collect::<BTreeSet<_>>() == wanted {
+        let present: BTreeSet<SiteId> = fragment.all_replicas().collect();
+        // A copy that is stale for good prevents all DDL, also that which would remove the unfinished parts.
+        let waits_for_ddl = table.has_unfinished_parts() && present.is_subset(&wanted);
+        if table.change_id().is_some() || waits_for_ddl || present == wanted {
             return None;
         }
         let request = LayoutRequest { replication: Some(Replication::Global), ..LayoutRequest::default() };

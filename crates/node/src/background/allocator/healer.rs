@@ -88,6 +88,11 @@ impl Healer {
         if matches!(has_changed, Ok(false)) {
             has_changed = super::global_tables::follow_groups(node).await;
         }
+        // This must not wait for the running statements, because one may be waiting for that copy.
+        let is_lost = |node: NodeId| snapshot.topology.liveness(node) == Liveness::Lost;
+        if !matches!(has_changed, Ok(true)) && moves::cancel_command(&snapshot.catalog, is_lost).is_some() {
+            has_changed = moves::cancel_copy(node, Trigger::Automatic, is_lost).await.map(|()| true);
+        }
         let is_stable = snapshots.iter().all(is_stable);
         if matches!(has_changed, Ok(true)) {
             return Ok(Duration::ZERO);
@@ -109,8 +114,6 @@ impl Healer {
             } else if let Some(step) = self.next_move(node, &snapshots, running) {
                 self.attempts.insert(step.unit.id, Instant::now());
                 start_move(node, snapshot, step).await?;
-            } else if let Some(cancel) = move_to_lost_node(snapshot) {
-                change_catalog(node, Trigger::Automatic, |_| Ok(vec![cancel])).await?;
             } else if running == 0 && self.attempts.is_empty() && is_stable && !has_closed_region {
                 self.settled = state;
             } else {
@@ -206,21 +209,6 @@ async fn start_realignment(node: &Arc<NodeContext>, step: Realignment<'_>) -> Re
         Ok(Vec::from_iter(is_unchanged.then_some(command)))
     })
     .await
-}
-
-/// Returns the command that cancels a move whose target node is lost, so that another target can be chosen.
-fn move_to_lost_node(snapshot: &ClusterSnapshot) -> Option<CatalogCommand> {
-    let ClusterSnapshot { catalog, topology, .. } = snapshot;
-    for table in catalog.tables().values().filter(|table| catalog.tables().root_of(table).change_id().is_none()) {
-        for fragment in table.fragments.iter().filter(|fragment| !fragment.lost) {
-            let targets = fragment.joining.iter().chain(&fragment.stale_replicas);
-            let mut nodes = targets.filter_map(|(site, replica)| replica.replaces.and(node_of(catalog, *site)));
-            if nodes.any(|node| topology.liveness(node) == Liveness::Lost) {
-                return Some(CatalogCommand::CancelMove { table: table.name.clone(), fragment: fragment.name.clone() });
-            }
-        }
-    }
-    None
 }
 
 impl Allocator {

@@ -7,7 +7,10 @@ use super::move_plan::{MoveStep, Trigger};
 use super::{Allocator, change_catalog, node_of, set_members};
 use crate::background::replicas;
 use crate::shared::context::NodeContext;
-use atoll_model::{Catalog, CatalogCommand, Error, ErrorKind, RepartitionOp, RepartitionStep, Result, SiteId, Table};
+use atoll_model::{
+    Catalog, CatalogCommand, Error, ErrorKind, Fragment, LayoutStep, NodeId, RepartitionOp, RepartitionStep, Result,
+    SiteId, Table, probes,
+};
 use atoll_ports::cluster::{MoveRequest, SiteInfo as _};
 use std::sync::Arc;
 
@@ -63,6 +66,36 @@ pub(super) fn begin_command(catalog: &Catalog, step: &MoveStep) -> CatalogComman
         from: Some(catalog.sites().name_of(step.unit.replicas[&step.from])),
         to,
     }
+}
+
+/// Returns the command that cancels a move or a replica change which needs a lost node, and so would never end.
+pub(super) fn cancel_command(catalog: &Catalog, is_lost: impl Fn(NodeId) -> bool) -> Option<CatalogCommand> {
+    let is_site_lost = |site: &SiteId| node_of(catalog, *site).is_some_and(&is_lost);
+    catalog.tables().values().find_map(|table| {
+        if let Some(change) = &table.repartitioning.replica_change {
+            let is_stuck = change.sites.iter().flatten().any(is_site_lost);
+            return is_stuck.then(|| CatalogCommand::Layout { table: table.name.clone(), step: LayoutStep::Cancel });
+        }
+        if catalog.tables().root_of(table).change_id().is_some() {
+            return None;
+        }
+        let is_stuck = |fragment: &&Fragment| {
+            let mut pending = fragment.joining.iter().chain(&fragment.stale_replicas);
+            !fragment.lost && pending.any(|(site, replica)| replica.replaces.is_some() && is_site_lost(site))
+        };
+        let fragment = table.fragments.iter().find(is_stuck)?;
+        Some(CatalogCommand::CancelMove { table: table.name.clone(), fragment: fragment.name.clone() })
+    })
+}
+
+/// Applies [`cancel_command`], unless the copy has ended meanwhile.
+pub(super) async fn cancel_copy(
+    node: &Arc<NodeContext>,
+    trigger: Trigger,
+    is_lost: impl Fn(NodeId) -> bool + Send + Sync,
+) -> Result<()> {
+    probes::rare("healing: a copy to a lost node is cancelled");
+    change_catalog(node, trigger, |latest| Ok(Vec::from_iter(cancel_command(latest, &is_lost)))).await
 }
 
 /// Returns true if a repartition is moving one of the table's fragments, and its source is available.

@@ -184,6 +184,12 @@ impl Rebalance {
                 self.lost = Some(leaving);
             }
             let catalog = node.catalog.latest();
+            let lost = self.lost;
+            let is_lost = move |node: NodeId| Some(node) == lost;
+            if moves::cancel_command(&catalog, is_lost).is_some() {
+                moves::cancel_copy(node, Trigger::Statement, is_lost).await?;
+                continue;
+            }
             let Some(step) = self.next_drain_step(&catalog, leaving)? else {
                 if drain::is_drained(&allocator.replicas, &catalog, leaving, &mut last_progress)? {
                     return Ok(());
@@ -217,7 +223,8 @@ impl Rebalance {
     /// Returns the next move off `leaving`, or an error if no node can take one of its replicas.
     fn next_drain_step(&self, catalog: &Catalog, leaving: NodeId) -> Result<Option<MoveStep>> {
         let topology = self.allocator.topology(catalog);
-        let is_lost = |node: NodeId| Some(node) == self.lost;
+        // The removal of one dead node must not wait for the stale replicas of another.
+        let is_lost = |node: NodeId| self.lost.is_some_and(|lost| node == lost || !topology.is_up(node));
         let all = units::on_embedded_sites(&self.allocator.node, catalog, Trigger::Statement, is_lost);
         let Some(unit) = all.iter().find(|unit| unit.replicas.contains_key(&leaving)) else { return Ok(None) };
         let step = MovePlanner::new(&topology, &all, units::target_sites(&topology)).move_off(unit, leaving);

@@ -12,7 +12,8 @@ use crate::shared::context::NodeContext;
 use crate::shared::serving::maintenance_options;
 use crate::transaction::Txn;
 use atoll_model::{
-    Catalog, CatalogCommand, Error, ErrorKind, Fragment, LayoutStep, Locality, NodeId, Result, Site, Table, Tag, probes,
+    Catalog, CatalogCommand, Error, ErrorKind, Fragment, LayoutStep, Locality, NodeId, Replication, Result, Site,
+    Table, Tag, probes,
 };
 use atoll_ports::cluster::{CatalogAccess as _, CommitControl as _, SchemaChanges as _, TableLock, TableLocks as _};
 use atoll_ports::site::BranchOptions;
@@ -139,8 +140,18 @@ fn check_no_table_belongs(catalog: &Catalog, region: &str) -> Result<()> {
         has_region || (!table.is_global() && (is_stored || table.target_fragments().iter().any(is_there)))
     };
     let Some(table) = catalog.tables().values().find(belongs) else { return Ok(()) };
+    if table.target_layout().is_some_and(|layout| layout.replication == Replication::Global) {
+        return Err(busy_error(catalog, region, table));
+    }
     Err(in_use_error(region, format!("Table \"{}\" is stored there.", catalog.display_name(&table.name)))
         .hint("Move the table or its partitions with ALTER TABLE … SET (region = …), or drop them."))
+}
+
+fn busy_error(catalog: &Catalog, region: &str, table: &Table) -> Error {
+    let name = catalog.display_name(&table.name);
+    let message = format!("cannot remove region \"{region}\" while the copies of table \"{name}\" are changing");
+    Error::new(ErrorKind::NotInPrerequisiteState, message)
+        .hint("Wait until atoll.progress lists no work on the table, and repeat the statement.")
 }
 
 fn in_use_error(region: &str, detail: String) -> Error {
@@ -155,13 +166,15 @@ pub(super) async fn drop_groups(node: &Arc<NodeContext>, epoch: u64, region: &st
     loop {
         node.role.confirm_coordinator(epoch).await?;
         let catalog = node.catalog.latest();
-        let is_used = groups_of(&catalog, region).any(|group| catalog.tags().any(Tag::StoredAt(group.id)));
-        // After the timeout, DROP SITE reports what is left.
-        if !is_used || last_progress.elapsed() >= REMOVAL_TIMEOUT {
-            break;
-        }
-        if matches!(global_tables::follow_groups(node).await, Ok(true)) {
-            last_progress = Instant::now();
+        let stored_in = |group: &Site| catalog.tags().tables(Tag::StoredAt(group.id)).next();
+        let Some(table) = groups_of(&catalog, region).find_map(stored_in) else { break };
+        match global_tables::follow_groups(node).await {
+            Ok(true) => last_progress = Instant::now(),
+            outcome if last_progress.elapsed() >= REMOVAL_TIMEOUT => {
+                outcome?;
+                return Err(busy_error(&catalog, region, table));
+            }
+            Ok(false) | Err(_) => {}
         }
         sleep(POLL_INTERVAL).await;
     }

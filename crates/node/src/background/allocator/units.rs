@@ -51,7 +51,7 @@ pub(super) fn on_embedded_sites(
     let mut units = vec![];
     for set in co_located_sets(catalog) {
         let root = set.root;
-        let is_automatic = set.is_idle()
+        let is_automatic = !set.is_changing()
             && root.leaderless().is_none()
             && !catalog.schemas().is_temporary(root.name.schema())
             && catalog.allocations().get(&root.id).is_some_and(|own| own.sites.is_empty() && !own.on_default_groups);
@@ -65,7 +65,9 @@ pub(super) fn on_embedded_sites(
             // A declared partition may have named its own sites.
             let is_declared = catalog.fragment(root.name.sibling(&fragment.name)).is_some();
             let has_source = !fragment.lost && !fragment.replicas.iter().all(is_site_lost);
-            let is_movable = trigger == Trigger::Statement || (is_automatic && !is_declared && has_source);
+            // A stale replica prevents all DDL, also that which would remove the unfinished parts.
+            let may_start = set.is_idle() || fragment.all_replicas().any(|site| is_site_lost(&site));
+            let is_movable = trigger == Trigger::Statement || (is_automatic && !is_declared && has_source && may_start);
             units.push(set.unit(node, position, replicas, is_movable));
         }
     }
@@ -95,7 +97,11 @@ fn co_located_sets(catalog: &Catalog) -> Vec<CoLocatedTables<'_>> {
 impl CoLocatedTables<'_> {
     /// Returns true unless a move would interrupt a repartition, a layout change or an index build.
     fn is_idle(&self) -> bool {
-        self.tables.iter().all(|table| table.change_id().is_none() && !table.has_unfinished_parts())
+        !self.is_changing() && !self.tables.iter().any(|table| table.has_unfinished_parts())
+    }
+
+    fn is_changing(&self) -> bool {
+        self.tables.iter().any(|table| table.change_id().is_some())
     }
 
     fn unit(

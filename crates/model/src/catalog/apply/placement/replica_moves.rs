@@ -69,7 +69,10 @@ pub(crate) fn begin_move(
     if moved.all_replicas().any(|site| site == target) {
         return Err(prerequisite_error(format!("fragment \"{fragment}\" already has a replica on site \"{to}\"")));
     }
-    if !moved.joining.is_empty() || moved.stale_replicas.keys().any(|site| *site != source) {
+    // Several stale replicas would otherwise keep each other from being replaced.
+    let is_repair = moved.stale_replicas.contains_key(&source);
+    let mut other_stale = moved.stale_replicas.iter().filter(|(site, _)| **site != source);
+    if !moved.joining.is_empty() || other_stale.any(|(_, replica)| !is_repair || replica.replaces.is_some()) {
         return Err(prerequisite_error(format!(
             "a replica of fragment \"{fragment}\" is being backfilled or is stale"
         ))
