@@ -251,8 +251,12 @@ fn check_dependent(binder: &Binder<'_>, change: &TypeChange, dependent: &ObjectI
     let name = &change.old.name;
     let (usage, rule) = match dependent {
         ObjectId::Index(..) | ObjectId::Constraint(..) => return Ok(()),
-        // These know the column only by its name. Triggers and publications have its ID, which a shadow column changes.
-        ObjectId::Relation(_) | ObjectId::Policy(..) | ObjectId::Routine(_) if change.only_recomputes => return Ok(()),
+        // A publication stays an obstacle: the changes that its slots have yet to read have the column's present ID.
+        ObjectId::Relation(_) | ObjectId::Policy(..) | ObjectId::Routine(_) | ObjectId::Trigger(..)
+            if change.only_recomputes =>
+        {
+            return Ok(());
+        }
         ObjectId::Auxiliary(id) => {
             let statistics = catalog.auxiliaries().get(id).and_then(|object| object.statistics());
             let keeps_type = change.new.ty == change.old.ty && change.new.declared == change.old.declared;

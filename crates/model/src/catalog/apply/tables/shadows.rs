@@ -9,7 +9,7 @@ use crate::catalog::apply::errors::take_number;
 use crate::catalog::objects::limits;
 use crate::{
     AuxiliaryDefinition, Catalog, Column, ColumnId, Error, HiddenValue, Index, IndexId, NewColumn, NewIndex,
-    NewShadows, PreparedPart, RelationId, Result, ShadowStep, Shadows, SqlType, Table, Value, choose_name,
+    NewShadows, PreparedPart, RelationId, Result, ShadowStep, Shadows, SqlType, Table, Trigger, Value, choose_name,
 };
 use std::sync::Arc;
 
@@ -170,7 +170,7 @@ fn redirect_in_table(table: &mut Table, old: ColumnId, new: ColumnId) {
     table.column_orders.iter_mut().for_each(|order| redirect(&mut order.columns, old, new));
 }
 
-/// No view, trigger, policy or publication can name a column whose type changes.
+/// Views, policies and routines know a column by its name. No publication can name one that is replaced.
 fn redirect_in_catalog(catalog: &mut Catalog, table: RelationId, old: ColumnId, new: ColumnId) {
     let references = catalog.tags().references_to(table).filter(|(_, key)| key.parent_columns.contains(&old));
     let children: Vec<RelationId> = references.map(|(child, _)| child.id).filter(|child| *child != table).collect();
@@ -184,6 +184,12 @@ fn redirect_in_catalog(catalog: &mut Catalog, table: RelationId, old: ColumnId, 
     for id in owned.map(|sequence| sequence.id).collect::<Vec<_>>() {
         if let Some(sequence) = catalog.sequences.get_mut(&id) {
             Arc::make_mut(sequence).owned_by = Some((table, new));
+        }
+    }
+    let names_column = |trigger: &Trigger| trigger.columns.contains(&old);
+    if catalog.triggers.of(table).iter().any(|trigger| names_column(trigger)) {
+        for trigger in catalog.triggers.get_or_default(table).iter_mut().filter(|trigger| names_column(trigger)) {
+            redirect(&mut Arc::make_mut(trigger).columns, old, new);
         }
     }
     let mut statistics = vec![];
