@@ -33,7 +33,7 @@ pub(crate) async fn wait_until_restart_helps(
     };
     loop {
         if needs_restart() {
-            tracing::warn!("an error of the disk has stopped writes; this server restarts once the disk works again");
+            tracing::warn!("an error has stopped writes; this server restarts once its disk works");
             sleep_until(earliest_restart).await;
             disk.wait_until_working().await;
             if needs_restart() {

@@ -3,7 +3,7 @@
 //! Invariant: a copy counts only if its site has responded during the examination.
 
 use super::replicas::{apply_replica_change, mark_damaged_site_stale};
-use crate::shared::change_log::records;
+use crate::shared::change_log::has_unread_changes;
 use crate::shared::context::NodeContext;
 use crate::sites::groups::Roster;
 use atoll_model::{
@@ -159,7 +159,7 @@ impl<'a> DamagedNode<'a> {
 
     /// Reports the changes that only the node's outboxes have. A move or a backfill copies rows, but not their changes.
     async fn change_copies(&self) -> Result<Option<(String, Copies)>> {
-        if !records::has_unread_changes(self.node, &self.sites()).await? {
+        if !has_unread_changes(self.node, &self.sites()).await? {
             return Ok(None);
         }
         probes::rare("healing: a damaged node waits for the change log");

@@ -186,6 +186,9 @@ impl ClusterSnapshot {
 
     async fn drop_retired_group(&self, node: &Arc<NodeContext>) -> Result<()> {
         let Some((group, name)) = self.retired_group() else { return Ok(()) };
+        if super::unread_changes::exist(node, &[group]).await? {
+            return Ok(());
+        }
         let dropped: Vec<Purge> =
             node.catalog.purges.lock().iter().map(|pending| pending.purge).filter(|(site, _)| *site == group).collect();
         if !dropped.is_empty() {

@@ -3,7 +3,7 @@
 //! Invariants: a drain succeeds only if no fragment has a replica on the node. A replica of a leaderless table is
 //! abandoned only by a statement that found the node down at its start.
 
-use super::{POLL_INTERVAL, embedded_sites_of};
+use super::{POLL_INTERVAL, embedded_sites_of, node_of};
 use crate::background::chunking::is_transient;
 use crate::background::replicas::{ReplicaManager, apply_replica_change, backfill_error};
 use crate::shared::context::NodeContext;
@@ -115,6 +115,36 @@ pub(super) async fn wait_until_down(node: &Arc<NodeContext>, leaving: NodeId) ->
         }
         sleep(POLL_INTERVAL).await;
     }
+}
+
+/// Waits until a move off `leaving` has long needed another node that is down, and returns the error to report.
+pub(super) async fn wait_until_blocked(node: &Arc<NodeContext>, leaving: NodeId) -> Error {
+    let mut last_unblocked = Instant::now();
+    loop {
+        match blocking_node(node, leaving) {
+            None => last_unblocked = Instant::now(),
+            Some(other) if last_unblocked.elapsed() >= DETECTION_TIMEOUT => {
+                let message = format!("cannot move replicas off node {leaving} while node {other} is down");
+                return Error::new(ErrorKind::NotInPrerequisiteState, message)
+                    .hint(format!("Start or remove node {other}, and repeat the statement."));
+            }
+            Some(_) => {}
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Returns a node that is down, and from which a move off `leaving` must read.
+fn blocking_node(node: &Arc<NodeContext>, leaving: NodeId) -> Option<NodeId> {
+    let catalog = node.catalog.latest();
+    let is_moving = |own: &&Fragment| !own.joining.is_empty() && has_replica_on(&catalog, own, leaving);
+    catalog.tables().values().find_map(|table| {
+        // Each leaderless replica may have writes that the others lack. Other backfills read only the first replica.
+        let sources = if table.leaderless().is_some() { usize::MAX } else { 1 };
+        let sites = table.fragments.iter().filter(is_moving).flat_map(|own| own.replicas.iter().take(sources));
+        let mut nodes = sites.filter_map(|site| node_of(&catalog, *site));
+        nodes.find(|other| *other != leaving && down_error(node, *other).is_some())
+    })
 }
 
 /// Returns the error to report if the node is down or has left the cluster.

@@ -47,8 +47,9 @@ fn next_command(catalog: &Catalog, table: &Table) -> Option<CatalogCommand> {
         change.sites.iter().flatten().any(|site| !wanted.contains(site)).then_some(LayoutStep::Cancel)?
     } else {
         let present: BTreeSet<SiteId> = fragment.all_replicas().collect();
-        // A copy that is stale for good prevents all DDL, also that which would remove the unfinished parts.
-        let waits_for_ddl = table.has_unfinished_parts() && present.is_subset(&wanted);
+        // An invalid index can stay forever. So can a schema change, because a stale copy prevents all DDL.
+        let may_finish = table.preparation.is_some() && !fragment.has_stale_replicas();
+        let waits_for_ddl = may_finish || (table.has_unfinished_parts() && present.is_subset(&wanted));
         if table.change_id().is_some() || waits_for_ddl || present == wanted {
             return None;
         }

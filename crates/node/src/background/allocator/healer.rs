@@ -7,7 +7,7 @@
 
 use super::default_groups::{ClusterSnapshot, Snapshots};
 use super::move_plan::{MovePlanner, MoveStep, MoveUnit, Trigger};
-use super::topology::{Liveness, Topology};
+use super::topology::Topology;
 use super::{Allocator, POLL_INTERVAL, change_catalog, families, moves, node_of, units};
 use crate::background::replicas::{self, ReplicaManager};
 use crate::background::splits::SplitManager;
@@ -89,9 +89,14 @@ impl Healer {
             has_changed = super::global_tables::follow_groups(node).await;
         }
         // This must not wait for the running statements, because one may be waiting for that copy.
-        let is_lost = |node: NodeId| snapshot.topology.liveness(node) == Liveness::Lost;
+        let is_lost = |node: NodeId| snapshot.topology.is_known_lost(node);
         if !matches!(has_changed, Ok(true)) && moves::cancel_command(&snapshot.catalog, is_lost).is_some() {
             has_changed = moves::cancel_copy(node, Trigger::Automatic, is_lost).await.map(|()| true);
+        }
+        if !matches!(has_changed, Ok(true))
+            && let Some(command) = moves::replace_source_command(&snapshot.catalog, is_lost)
+        {
+            has_changed = replicas::apply_replica_change(node, command).await.map(|()| true);
         }
         let is_stable = snapshots.iter().all(is_stable);
         if matches!(has_changed, Ok(true)) {
@@ -130,7 +135,7 @@ impl Healer {
         if running >= catalog.cluster_settings().max_concurrent_repairs as usize {
             return None;
         }
-        let is_lost = |node: NodeId| topology.nodes.get(&node).is_some_and(|state| state.liveness == Liveness::Lost);
+        let is_lost = |node: NodeId| topology.is_known_lost(node);
         let mut embedded = self.delay_retries(units::on_embedded_sites(node, catalog, Trigger::Automatic, is_lost));
         let repair = MovePlanner::new(topology, &embedded, units::target_sites(topology)).drain_step(is_lost);
         if repair.is_some() || running > 0 {

@@ -26,6 +26,7 @@ mod rebalance;
 mod regions;
 mod topology;
 mod units;
+mod unread_changes;
 
 pub(crate) use moves::move_fragment;
 pub(crate) use rebalance::{not_clustered_error, rebalance};

@@ -47,7 +47,13 @@ pub(super) async fn run_step(allocator: &Allocator, catalog: &Catalog, step: &Mo
     let from = catalog.sites().name_of(step.unit.replicas[&step.from]);
     let to = catalog.sites().name_of(step.to);
     tracing::info!(fragment, from, to, "moving a fragment to another node");
-    Box::pin(move_fragment(allocator, MoveRequest { table, fragment, from: Some(from), to, wait: true })).await
+    let request = MoveRequest { table, fragment, from: Some(from), to, wait: true };
+    let is_outdated = || allocator.node.catalog.latest().version() != catalog.version();
+    match Box::pin(move_fragment(allocator, request)).await {
+        // The fragment was dropped or renamed after the step was planned, and the caller plans again.
+        Err(error) if error.kind() == ErrorKind::UndefinedTable && is_outdated() => Ok(()),
+        outcome => outcome,
+    }
 }
 
 /// Returns the command that starts a planned move.
@@ -68,13 +74,18 @@ pub(super) fn begin_command(catalog: &Catalog, step: &MoveStep) -> CatalogComman
     }
 }
 
-/// Returns the command that cancels a move or a replica change which needs a lost node, and so would never end.
+/// Returns the command that cancels a move, a replica change or a repartition that needs a lost node, and cannot end.
 pub(super) fn cancel_command(catalog: &Catalog, is_lost: impl Fn(NodeId) -> bool) -> Option<CatalogCommand> {
     let is_site_lost = |site: &SiteId| node_of(catalog, *site).is_some_and(&is_lost);
     catalog.tables().values().find_map(|table| {
         if let Some(change) = &table.repartitioning.replica_change {
             let is_stuck = change.sites.iter().flatten().any(is_site_lost);
             return is_stuck.then(|| CatalogCommand::Layout { table: table.name.clone(), step: LayoutStep::Cancel });
+        }
+        let has_lost_source = |position: &usize| table.fragments[*position].replicas.iter().any(is_site_lost);
+        // A rekey ends with its statement.
+        if table.rekey().is_none() && table.source_positions().iter().any(has_lost_source) {
+            return Some(CatalogCommand::Repartition { table: table.name.clone(), step: RepartitionStep::Abort });
         }
         if catalog.tables().root_of(table).change_id().is_some() {
             return None;
@@ -85,6 +96,20 @@ pub(super) fn cancel_command(catalog: &Catalog, is_lost: impl Fn(NodeId) -> bool
         };
         let fragment = table.fragments.iter().find(is_stuck)?;
         Some(CatalogCommand::CancelMove { table: table.name.clone(), fragment: fragment.name.clone() })
+    })
+}
+
+/// Returns the command that takes a lost replica out of service if a backfill reads it, so that it reads another one.
+pub(super) fn replace_source_command(catalog: &Catalog, is_lost: impl Fn(NodeId) -> bool) -> Option<CatalogCommand> {
+    let is_site_lost = |site: &SiteId| node_of(catalog, *site).is_some_and(&is_lost);
+    let is_stuck = |fragment: &&Fragment| {
+        let has_lost_source = !fragment.joining.is_empty() && fragment.replicas.first().is_some_and(is_site_lost);
+        has_lost_source && !fragment.replicas.iter().all(is_site_lost)
+    };
+    catalog.tables().values().filter(|table| table.leaderless().is_none()).find_map(|table| {
+        let fragment = table.fragments.iter().find(is_stuck)?;
+        let site = catalog.sites().name_of(fragment.replicas[0]);
+        Some(CatalogCommand::RebuildReplica { table: table.name.clone(), fragment: fragment.name.clone(), site })
     })
 }
 

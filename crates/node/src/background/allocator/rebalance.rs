@@ -141,9 +141,13 @@ impl Rebalance {
         let _shared = allocator.statements.read().await;
         let Some(leaving) = self.request.drained_node else { return self.balance().await };
         if let Some((region, _closing)) = self.closed_region.take() {
-            Box::pin(regions::drop_groups(&allocator.node, self.epoch, &region)).await?;
+            Box::pin(regions::drop_groups(&allocator, self.epoch, &region, leaving)).await?;
         }
-        self.drain_fragments(leaving).await?;
+        tokio::select! {
+            biased;
+            result = self.drain_fragments(leaving) => result?,
+            error = drain::wait_until_blocked(&allocator.node, leaving) => return Err(error),
+        }
         update_drained_nodes(&allocator.node, |nodes| nodes.extend([leaving])).await?;
         evacuate::replace_members(&allocator, self.epoch, leaving).await?;
         if self.request.remove { remove_node(&allocator.node, leaving).await } else { Ok(()) }
@@ -281,6 +285,8 @@ fn drained_nodes_command(catalog: &Catalog, change: impl Fn(&mut BTreeSet<NodeId
 /// or the new site would outlive its node.
 async fn remove_node(node: &Arc<NodeContext>, leaving: NodeId) -> Result<()> {
     let term = node.role.term.as_ref().ok_or_else(not_clustered_error)?;
+    let sites: Vec<_> = embedded_sites_of(&node.catalog.latest(), leaving).map(|site| site.id).collect();
+    super::unread_changes::wait(node, &sites).await?;
     let _catalog_lock = loop {
         change_catalog(node, Trigger::Statement, |catalog| {
             let drops =

@@ -7,7 +7,7 @@
 
 use super::move_plan::Trigger;
 use super::topology::Topology;
-use super::{POLL_INTERVAL, change_catalog, global_tables, node_of};
+use super::{Allocator, POLL_INTERVAL, change_catalog, global_tables, node_of, unread_changes};
 use crate::shared::context::NodeContext;
 use crate::shared::serving::maintenance_options;
 use crate::transaction::Txn;
@@ -161,7 +161,8 @@ fn in_use_error(region: &str, detail: String) -> Error {
 
 /// Drops the groups of a closed region, once the global tables have given up their copies there. Its remaining nodes then
 /// get new ones.
-pub(super) async fn drop_groups(node: &Arc<NodeContext>, epoch: u64, region: &str) -> Result<()> {
+pub(super) async fn drop_groups(allocator: &Allocator, epoch: u64, region: &str, leaving: NodeId) -> Result<()> {
+    let node = &allocator.node;
     let mut last_progress = Instant::now();
     loop {
         node.role.confirm_coordinator(epoch).await?;
@@ -177,6 +178,12 @@ pub(super) async fn drop_groups(node: &Arc<NodeContext>, epoch: u64, region: &st
             Ok(false) | Err(_) => {}
         }
         sleep(POLL_INTERVAL).await;
+    }
+    let catalog = node.catalog.latest();
+    // Otherwise, the log may itself be waiting for one of these groups, until that is dropped.
+    if allocator.topology(&catalog).is_up(leaving) {
+        let groups: Vec<_> = groups_of(&catalog, region).map(|group| group.id).collect();
+        unread_changes::wait(node, &groups).await?;
     }
     change_catalog(node, Trigger::Statement, |catalog| {
         let drops = groups_of(catalog, region).map(|group| CatalogCommand::DropSite { name: group.name.clone() });

@@ -45,6 +45,11 @@ impl Topology {
         self.nodes.get(&node).map_or(Liveness::Lost, |state| state.liveness)
     }
 
+    /// Returns true if a node is lost. One that is not listed may have just joined.
+    pub(super) fn is_known_lost(&self, node: NodeId) -> bool {
+        self.nodes.get(&node).is_some_and(|state| state.liveness == Liveness::Lost)
+    }
+
     pub(super) fn is_up(&self, node: NodeId) -> bool {
         self.liveness(node) == Liveness::Up
     }

@@ -7,6 +7,7 @@
 //! | `barrier` | waits for commits on all nodes, and pauses them for a backup or a new slot |
 //! | `records` | catalog changes and the archiver's state, on the home site |
 //! | `plan` | decides what the next segment covers |
+//! | `unread` | tells whether the consumers still need a site |
 //! | `merge` | merges the outboxes into one sequence of transactions |
 //! | `audit` | checks the invariant below in tests |
 //! | `service` | reads and trims the outboxes for both consumers, and implements the archiver's port |
@@ -23,7 +24,9 @@ mod plan;
 pub(crate) mod records;
 mod service;
 mod ticket;
+mod unread;
 
 pub(crate) use barrier::{await_writers, drain_local, has_uncaptured_writers, pause_at_stamp, pause_commits};
 pub(crate) use service::{ChangeLog, Consumer, MAX_CATALOG_BYTES, Progress};
 pub(crate) use ticket::CommitTicket;
+pub(crate) use unread::{await_archived, has_unread_changes};

@@ -6,7 +6,6 @@
 
 use super::catalogs::{self, ChainPosition};
 use super::keys::{FORMAT, PREFIX, key};
-use super::plan;
 use crate::cluster::term::NodeRequest;
 use crate::metadata::persist;
 use crate::shared::context::NodeContext;
@@ -18,12 +17,6 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
-use std::time::Duration;
-use tokio::time::{Instant, sleep};
-
-/// Timeout for archiving the changes at a site that is being dropped.
-const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(10);
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The effects of a transaction's DDL on stored rows.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -163,7 +156,7 @@ pub(super) fn trim(branch: &dyn Branch, log: RelationId, through: Stamp, passed:
 }
 
 /// Returns a stamp before which records remain only for their catalogs.
-fn last_passed(branch: &dyn Branch, log: RelationId) -> Result<Stamp> {
+pub(super) fn last_passed(branch: &dyn Branch, log: RelationId) -> Result<Stamp> {
     Ok(persist::read(branch, "change log position", &key(log, "passed"), FORMAT)?.unwrap_or_default())
 }
 
@@ -228,27 +221,4 @@ pub(super) fn placements(catalog: &Catalog) -> BTreeSet<Vec<SiteId>> {
         }
     }
     placements
-}
-
-/// Returns true if the archive or the stream may have yet to read changes that only `sites` have.
-pub(crate) async fn has_unread_changes(node: &NodeContext, sites: &[SiteId]) -> Result<bool> {
-    let Some(log) = node.catalog.latest().logging().id() else { return Ok(false) };
-    let home = node.home.branch().await?;
-    let records = list_from(&*home, log, last_passed(&*home, log)?)?;
-    Ok(plan::depends_on(&records, sites))
-}
-
-/// Waits for a limited time until neither the archive nor the stream needs a site's outbox.
-pub(crate) async fn await_archived(node: &NodeContext, log: RelationId, site: SiteId) -> Result<()> {
-    let deadline = Instant::now() + ARCHIVE_TIMEOUT;
-    let uses_site = |record: &CatalogRecord| record.placements.iter().any(|sites| sites.contains(&site));
-    loop {
-        let home = node.home.branch().await?;
-        let records = list_from(&*home, log, last_passed(&*home, log)?)?;
-        drop(home);
-        if records.last().is_some_and(uses_site) || !records.iter().any(uses_site) || Instant::now() > deadline {
-            return Ok(());
-        }
-        sleep(POLL_INTERVAL).await;
-    }
 }

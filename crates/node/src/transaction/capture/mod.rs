@@ -20,8 +20,8 @@ use super::placement::PlacedChange;
 use super::publication_gates;
 use crate::metadata::outbox::{self, CommitRecord, Outbox, Pieces};
 use crate::metadata::stream_entry::{Omissions, StreamEntry};
-use crate::shared::change_log::CommitTicket;
-use crate::shared::change_log::records::{self, SchemaEffects};
+use crate::shared::change_log::records::SchemaEffects;
+use crate::shared::change_log::{CommitTicket, await_archived};
 use crate::shared::context::NodeContext;
 use atoll_model::{
     Catalog, CatalogCommand, Error, ErrorKind, ObjectCommand, RekeyStep, RelationId, Result, ShadowStep, SiteId, Table,
@@ -506,7 +506,7 @@ impl Capture<'_> {
             _ => None,
         };
         if let Some(dropped) = lost_site.filter(|site| !next.sites().contains_key(&site.id)) {
-            records::await_archived(self.node, log, dropped.id).await?;
+            await_archived(self.node, log, dropped.id).await?;
         }
         let uncommitted = self.uncommitted_catalog().filter(|_| self.node.role.all_nodes_run(Release::V0_6));
         let mut state = self.state.lock();

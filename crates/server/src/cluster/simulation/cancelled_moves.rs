@@ -1,5 +1,4 @@
-//! Moves that do not complete: one is cancelled while the promotion of its new replica waits for a lock, and one is
-//! rejected because of a failed build.
+//! Moves that do not complete, because of a cancellation, a failed build of an index, or a dropped table.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -64,13 +63,25 @@ fn node_is_removed_once_an_invalid_unique_index_is_dropped() -> Result<(), Strin
         let mut console = Console::start(World::new(seed, fixed_latency(Duration::from_millis(1))), NODES)?;
         console.query(1, "CREATE TABLE t (id int PRIMARY KEY, u int) TABLESPACE node3")?;
         console.query(1, "INSERT INTO t VALUES (1, 0), (2, 0)")?;
-        let duplicate = console.query(1, "CREATE UNIQUE INDEX CONCURRENTLY t_u ON t (u)").unwrap_err();
+        let duplicate = console.query(1, "CREATE UNIQUE INDEX CONCURRENTLY t_u ON t (u)").expect_err("a duplicate");
         assert!(duplicate.ends_with("(23505)"), "{duplicate}");
 
-        let refusal = console.query(1, "REMOVE NODE 3").unwrap_err();
+        let refusal = console.query(1, "REMOVE NODE 3").expect_err("the index prevents moves");
         assert!(refusal.contains("table \"t\" while a unique index") && refusal.ends_with("(55000)"), "{refusal}");
         console.query(1, "DROP INDEX t_u")?;
         console.query(1, "REMOVE NODE 3")?;
         console.await_number(1, "SELECT count(*) FROM t", 2)
+    })
+}
+
+#[test]
+fn drain_continues_after_the_table_that_it_was_to_move_is_dropped() -> Result<(), String> {
+    child::run(Run { seed: 1, trace: Trace::Off }, |seed| {
+        let mut console = Console::start(World::new(seed, fixed_latency(Duration::from_millis(1))), NODES)?;
+        console.query(1, "CREATE TABLE t (id int PRIMARY KEY) TABLESPACE node3")?;
+        console.query(2, "BEGIN; DROP TABLE t")?;
+        console.submit(1, "DRAIN NODE 3".into());
+        console.cluster.run_for(Duration::from_secs(1));
+        console.query(2, "COMMIT").map(drop)
     })
 }

@@ -1,5 +1,5 @@
-//! Damages a node that has the only copy of some data, although it has no fragment of its own: changes in its outbox,
-//! or the target of a repartition.
+//! Damages or removes a node that has the only copy of some data, although it has no fragment of its own: changes in
+//! its outbox, or the target of a repartition.
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
@@ -13,8 +13,8 @@ use super::fixture::fixed_latency;
 use super::node::NODES;
 use super::world::World;
 
-/// Longer than a move and the reset of a node.
-const HOLD: Duration = Duration::from_secs(15);
+/// Longer than a move and the reset or removal of a node.
+const HOLD: Duration = Duration::from_secs(20);
 
 static HOLDS_NEXT_TASK: AtomicBool = AtomicBool::new(false);
 
@@ -33,7 +33,8 @@ impl Probe for Hold {
     }
 }
 
-fn damage_after_a_move(seed: u64) -> Result<(), String> {
+/// Leaves a change in the outbox of node 3, runs `lose_node`, and checks that the change log has no gap.
+fn lose_after_a_move(seed: u64, lose_node: fn(&mut Console) -> Result<(), String>) -> Result<(), String> {
     probes::install(Box::new(Hold("capture: between stamp and drain")));
     let mut console = Console::start(World::new(seed, fixed_latency(Duration::from_millis(1))), NODES)?;
     let directory = std::path::absolute("repository").map_err(|error| error.to_string())?;
@@ -46,8 +47,7 @@ fn damage_after_a_move(seed: u64) -> Result<(), String> {
     console.cluster.run_until("the archiver is held", HOLD, || !HOLDS_NEXT_TASK.load(Relaxed))?;
     console.query(1, "INSERT INTO t VALUES (2)")?;
     console.query(1, "MOVE FRAGMENT t TO node2")?;
-    console.report_damage(3)?;
-    console.await_number(1, "SELECT count(*) FROM atoll.damage WHERE state = 'repaired'", 1)?;
+    lose_node(&mut console)?;
 
     console.query(1, "CREATE TABLE later AS SELECT now() AS time")?;
     console.await_number(1, "SELECT count(*) FROM atoll.change_log, later WHERE archived_until > time", 1)?;
@@ -58,7 +58,19 @@ fn damage_after_a_move(seed: u64) -> Result<(), String> {
 
 #[test]
 fn damaged_node_keeps_its_store_until_its_changes_are_archived() -> Result<(), String> {
-    child::run(Run { seed: 1, trace: Trace::Off }, damage_after_a_move)
+    child::run(Run { seed: 1, trace: Trace::Off }, |seed| {
+        lose_after_a_move(seed, |console| {
+            console.report_damage(3)?;
+            console.await_number(1, "SELECT count(*) FROM atoll.damage WHERE state = 'repaired'", 1)
+        })
+    })
+}
+
+#[test]
+fn removed_node_stays_until_its_changes_are_archived() -> Result<(), String> {
+    child::run(Run { seed: 1, trace: Trace::Off }, |seed| {
+        lose_after_a_move(seed, |console| console.query(1, "REMOVE NODE 3").map(drop))
+    })
 }
 
 fn damage_before_a_switch(seed: u64) -> Result<(), String> {

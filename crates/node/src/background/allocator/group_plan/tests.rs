@@ -3,7 +3,7 @@
 use super::*;
 use crate::background::allocator::topology::tests::topology;
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 const POLICY: GroupPolicy = GroupPolicy { creates_groups: true, replicas: 3, max_repairs: 2, improves: true };
 

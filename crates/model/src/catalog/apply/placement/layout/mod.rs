@@ -208,18 +208,31 @@ fn cancel(catalog: &mut Catalog, table: &Table) -> Result<()> {
     else {
         return Err(prerequisite_error(format!("the layout of table \"{}\" is not being changed", table.name)));
     };
-    for (position, site) in head.repartitioning.replica_change.iter().flat_map(|change| change.added_replicas()) {
-        replica_moves::update_co_located_fragments(catalog, head.id, position, |fragment| {
-            fragment.joining.remove(&site);
-            // An operator may yet choose any replica of a lost fragment.
-            if !fragment.lost {
-                fragment.stale_replicas.remove(&site);
-            }
-            Ok(())
-        })?;
+    if let Some(change) = &head.repartitioning.replica_change {
+        for (position, site) in change.added_replicas() {
+            replica_moves::update_co_located_fragments(catalog, head.id, position, |fragment| {
+                remove_pending_replica(fragment, site, change.previous[position].len());
+                Ok(())
+            })?;
+        }
     }
     abandon(catalog, &head);
     Ok(())
+}
+
+/// Removes a replica that does not serve, unless it has replaced another and is needed to keep `count` replicas.
+fn remove_pending_replica(fragment: &mut Fragment, site: SiteId, count: usize) {
+    let pending = || fragment.joining.iter().chain(&fragment.stale_replicas);
+    let others = pending().filter(|(other, replica)| **other != site && replica.replaces.is_none());
+    let is_replacing = pending().any(|(own, replica)| *own == site && replica.replaces.is_some());
+    if !is_replacing && fragment.replicas.len() + others.count() < count {
+        return;
+    }
+    fragment.joining.remove(&site);
+    // An operator may yet choose any replica of a lost fragment.
+    if !fragment.lost {
+        fragment.stale_replicas.remove(&site);
+    }
 }
 
 fn abandon(catalog: &mut Catalog, table: &Table) {

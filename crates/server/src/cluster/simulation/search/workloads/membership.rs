@@ -67,10 +67,11 @@ impl Workload for Membership {
     }
 
     async fn check(&self, cx: &mut Context) -> Verdict {
-        if let Err(failure) = self.run_tasks(cx).await {
+        let outcome = self.run_tasks(cx).await;
+        if matches!(outcome, Err(Failure::Pending(_))) {
             indexes::drop_failed_unique_builds(cx).await?;
-            return Err(failure);
         }
+        outcome?;
         let rows = cx.client.query("SELECT node::bigint FROM atoll.nodes ORDER BY node").await?;
         let listed: Vec<i64> = rows.iter().filter_map(number).collect();
         let expected = cx.roster.nodes();
