@@ -4,7 +4,7 @@
 #
 # On x86-64, the build needs about 6 GB of memory.
 
-FROM rust:1.95-bookworm AS build
+FROM rust:1.100-bookworm AS build
 # The tools of scripts/optimize. Debian ships pgbench with the server.
 # hadolint ignore=DL3008
 RUN apt-get update \

@@ -15,9 +15,16 @@ export ATOLL_TEST_POSTGRES18=${ATOLL_TEST_POSTGRES18:-$conda/postgres18/bin}
 export ATOLL_TEST_MYSQL9=${ATOLL_TEST_MYSQL9:-$conda/mysql9/bin}
 export ATOLL_TEST_MINIO=${ATOLL_TEST_MINIO:-$conda/minio/bin}
 export ATOLL_TEST_OPENSEARCH=${ATOLL_TEST_OPENSEARCH:-$conda/opensearch/bin}
+# The package of Node.js brings other programs, such as openssl, which must stay off the PATH.
+node_links=$conda/nodejs/links
 
 # Succeeds if all the programs exist.
 has() { type -P "$@" >/dev/null; }
+
+has_node_js() { has node npm && node --eval 'process.exit(parseInt(process.versions.node) >= 26 ? 0 : 1)'; }
+
+# This also applies to runs that install nothing.
+has_node_js || PATH=$node_links:$PATH
 
 as_root() {
     if [[ $(id -u) == 0 ]]; then "$@"; else sudo "$@"; fi
@@ -86,6 +93,21 @@ install_postgres18() {
     conda_install "$ATOLL_TEST_POSTGRES18" postgres18 postgresql=18 pgvector
 }
 
+# Debian's Node.js is too old.
+install_node_js() {
+    conda_install "$conda/nodejs/bin" nodejs nodejs=26
+    if [[ -e $conda/nodejs/complete ]]; then
+        mkdir -p "$node_links"
+        ln -sf ../bin/{node,npm,npx} "$node_links"
+        # Bash remembers where it found the old version.
+        hash -r
+    fi
+    if ! has_node_js; then
+        echo "The tests need Node.js 26 or later, with npm: install it, or install micromamba." >&2
+        return 1
+    fi
+}
+
 install_dependencies() {
     if ! compgen -G '/usr/lib/postgresql/*/bin/initdb' >/dev/null && ! has initdb; then
         install_postgresql
@@ -99,7 +121,7 @@ install_dependencies() {
     has /usr/sbin/mariadbd mariadb-install-db || apt_install mariadb-server-core mariadb-client-core
     # Install only the binary, because the package would start a service.
     [[ -x /usr/sbin/pgbouncer ]] || apt_install pgbouncer
-    has node npm || apt_install nodejs npm
+    has_node_js || install_node_js
     [[ -e /usr/share/java/postgresql.jar && -e /usr/share/java/scram-client.jar ]] || apt_install libpostgresql-jdbc-java libscram-java
     has redis-server || apt_install redis-server
     has chromium || has chromium-browser || apt_install chromium fonts-dejavu-core

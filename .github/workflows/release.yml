@@ -56,11 +56,18 @@ jobs:
     runs-on: ${{ matrix.runner }}
     timeout-minutes: 240
     # A binary needs at least the glibc that it was built against. Debian 11 has 2.31.
-    container: rust:1.95-bullseye
+    # The official Rust images no longer include Debian 11, so this is the image that they were based on.
+    container: buildpack-deps:bullseye
     env:
       ATOLL_COMMIT: ${{ github.sha }}
     steps:
       - uses: actions/checkout@v5
+      - &install-rust
+        name: Install Rust
+        run: |
+          curl --proto '=https' --tlsv1.2 --fail --silent --show-error https://sh.rustup.rs |
+            sh -s -- -y --no-modify-path --profile minimal --default-toolchain 1.100
+          echo "$HOME/.cargo/bin" >>"$GITHUB_PATH"
       - run: scripts/optimize --build-only linked/atoll
       - uses: actions/upload-artifact@v4
         with:
@@ -96,9 +103,10 @@ jobs:
         runner: [ubuntu-24.04, ubuntu-24.04-arm]
     runs-on: ${{ matrix.runner }}
     timeout-minutes: 30
-    container: rust:1.95-bullseye
+    container: buildpack-deps:bullseye
     steps:
       - uses: actions/checkout@v5
+      - *install-rust
       - uses: actions/download-artifact@v4
         with:
           name: optimized-${{ runner.arch }}

@@ -24,12 +24,13 @@ jobs:
     runs-on: ubuntu-24.04
     # The image has the rust-version of Cargo.toml. Some tests create network namespaces and mount file systems.
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --init --privileged --tmpfs /dev/shm:exec,size=8g
     steps:
       - uses: actions/checkout@v5
         with:
           fetch-depth: 0
+      # scripts/test-dependencies.sh installs Node.js 26 and several servers with micromamba.
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none

@@ -2,7 +2,7 @@
 # Strapi, a content management system: creates its schema, serves its REST API, and migrates a changed content type.
 source "$(dirname "$0")/common.sh"
 
-version=5.36.0
+version=5.61.0
 install_node --ignore-scripts --save-exact @strapi/{strapi,plugin-users-permissions}@$version pg@8.16.3
 export NODE_ENV=production STRAPI_TELEMETRY_DISABLED=true
 mkdir -p config public/uploads src/components/shared

@@ -8,6 +8,8 @@
 const crypto = require('node:crypto');
 const fs = require('node:fs');
 const https = require('node:https');
+// `import` would ignore NODE_PATH.
+const { Provider } = require('oidc-provider');
 
 const KEY_TYPES = {
   RS256: ['rsa', { modulusLength: 2048 }],
@@ -56,19 +58,16 @@ function settings(names) {
   };
 }
 
-// `import` alone would ignore NODE_PATH.
-import(require.resolve('oidc-provider')).then(({ default: Provider }) => {
-  const issuer = `https://localhost:${port}`;
-  const start = (names) => new Provider(issuer, settings(names)).callback();
-  let provider = start(['ES256-first']);
-  let keyRequests = 0;
-  const certificate = { cert: fs.readFileSync('server.pem'), key: fs.readFileSync('server.key') };
-  const server = https.createServer(certificate, (request, response) => {
-    const url = new URL(request.url, issuer);
-    if (url.pathname === '/jwks') keyRequests += 1;
-    if (url.pathname !== '/control') return provider(request, response);
-    if (url.searchParams.has('keys')) provider = start(url.searchParams.get('keys').split(','));
-    return response.end(String(keyRequests));
-  });
-  server.listen(port, '127.0.0.1');
+const issuer = `https://localhost:${port}`;
+const start = (names) => new Provider(issuer, settings(names)).callback();
+let provider = start(['ES256-first']);
+let keyRequests = 0;
+const certificate = { cert: fs.readFileSync('server.pem'), key: fs.readFileSync('server.key') };
+const server = https.createServer(certificate, (request, response) => {
+  const url = new URL(request.url, issuer);
+  if (url.pathname === '/jwks') keyRequests += 1;
+  if (url.pathname !== '/control') return provider(request, response);
+  if (url.searchParams.has('keys')) provider = start(url.searchParams.get('keys').split(','));
+  return response.end(String(keyRequests));
 });
+server.listen(port, '127.0.0.1');

@@ -16,9 +16,7 @@ use libmimalloc_sys::{
 };
 use std::alloc::{GlobalAlloc, Layout};
 use std::cell::Cell;
-use std::ops::RangeInclusive;
 use std::ptr;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 /// The size of the smallest class. mimalloc gives this alignment to all blocks of at least this size. Its functions for
 /// aligned blocks are slower, and often take a block of the next class.
@@ -29,26 +27,6 @@ const MAX_CLASS_BYTES: usize = class_bytes(CLASS_COUNT - 1);
 /// The limits of one list. The number of blocks is small, because each can keep mimalloc from freeing a page.
 const MAX_LIST_BYTES: usize = 16 << 10;
 const MAX_LIST_BLOCKS: usize = 128;
-
-/// The sizes that mimalloc takes from *large pages* of 4 MiB. It gives each larger block a page of its own.
-const LARGE_PAGE_SIZES: RangeInclusive<usize> = ((80 << 10) + 1)..=(512 << 10);
-
-static AVOIDS_LARGE_PAGES: AtomicBool = AtomicBool::new(false);
-
-/// Decides whether further blocks avoid mimalloc's large pages, which are faster but waste memory.
-///
-/// Each thread keeps such a page for each of a dozen sizes, and every part of it that has been used stays resident. A
-/// block in a page of its own is released as soon as any thread frees it, and its unused end is never touched.
-pub fn avoid_large_pages(avoids: bool) {
-    AVOIDS_LARGE_PAGES.store(avoids, Ordering::Relaxed);
-}
-
-/// Returns the size to request from mimalloc, which is at least `size`.
-#[inline]
-fn padded(size: usize) -> usize {
-    let is_padded = LARGE_PAGE_SIZES.contains(&size) && AVOIDS_LARGE_PAGES.load(Ordering::Relaxed);
-    if is_padded { LARGE_PAGE_SIZES.end() + 1 } else { size }
-}
 
 /// Returns the block size of a class. These are mimalloc's own sizes, so rounding up wastes no further memory: steps of
 /// 16 bytes up to 128, and then four steps for each power of two.
@@ -160,7 +138,7 @@ unsafe impl GlobalAlloc for Allocator {
         {
             return block;
         }
-        let size = class.map_or_else(|| padded(layout.size()), class_bytes);
+        let size = class.map_or(layout.size(), class_bytes);
         // SAFETY: these functions accept any size, and the alignment of a layout is a power of two.
         let block =
             unsafe { if layout.align() <= ALIGN { mi_malloc(size) } else { mi_malloc_aligned(size, layout.align()) } };
@@ -170,7 +148,7 @@ unsafe impl GlobalAlloc for Allocator {
     #[inline(never)]
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
         let size = layout.size();
-        if class_of(layout).is_none() && padded(size) == size {
+        if class_of(layout).is_none() {
             // SAFETY: as in `alloc`.
             let block = unsafe {
                 if layout.align() <= ALIGN { mi_zalloc(size) } else { mi_zalloc_aligned(size, layout.align()) }
@@ -206,9 +184,9 @@ unsafe impl GlobalAlloc for Allocator {
         let new_layout = unsafe { Layout::from_size_align_unchecked(new_size, align) };
         match (class_of(layout), class_of(new_layout)) {
             // SAFETY: the caller owns the block, which mimalloc has allocated.
-            (None, None) if align <= ALIGN => unsafe { mi_realloc(block.cast(), padded(new_size)).cast() },
+            (None, None) if align <= ALIGN => unsafe { mi_realloc(block.cast(), new_size).cast() },
             // SAFETY: as above.
-            (None, None) => unsafe { mi_realloc_aligned(block.cast(), padded(new_size), align).cast() },
+            (None, None) => unsafe { mi_realloc_aligned(block.cast(), new_size, align).cast() },
             (old, new) if old == new => block,
             // SAFETY: the two blocks are distinct, and each has at least the copied size.
             _ => unsafe {
@@ -241,15 +219,10 @@ mod tests {
     }
 
     #[test]
-    fn padded_blocks_are_zeroed_and_keep_their_contents() {
-        avoid_large_pages(true);
-        drop(vec![1_u8; 100_000]);
+    fn large_blocks_are_zeroed_and_keep_their_contents() {
+        drop(std::hint::black_box(vec![1_u8; 100_000]));
         let mut bytes = vec![0_u8; 100_000];
-        // SAFETY: mimalloc has allocated the block.
-        let usable = unsafe { libmimalloc_sys::mi_usable_size(bytes.as_ptr().cast()) };
-        assert!(usable > *LARGE_PAGE_SIZES.end());
         bytes.resize(300_000, 7);
-        avoid_large_pages(false);
         bytes.resize(1_000_000, 7);
         assert_eq!(bytes.partition_point(|byte| *byte == 0), 100_000);
         assert_eq!(bytes.iter().map(|byte| usize::from(*byte)).sum::<usize>(), 7 * 900_000);

@@ -318,7 +318,7 @@ mod tests {
     use super::*;
     use crate::testing::MemoryStore;
     use futures::future::join;
-    use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
+    use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 
     /// Lets other futures run for a random number of steps before each request.
     struct Interleaving(Arc<MemoryStore>, parking_lot::Mutex<StdRng>);

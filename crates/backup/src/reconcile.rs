@@ -143,7 +143,7 @@ async fn load_rows(txn: &dyn Transaction, old: &Table, table: &Arc<Table>, rows:
 }
 
 fn write_chunk(file: &mut File, rows: &[Row]) -> Result<()> {
-    let bytes = postcard::to_extend(rows, Vec::new()).map_err(codec_error)?;
+    let bytes = postcard::to_vec(rows).map_err(codec_error)?;
     file.write_all(&(bytes.len() as u64).to_le_bytes()).and_then(|()| file.write_all(&bytes)).map_err(file_error)
 }
 

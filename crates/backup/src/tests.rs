@@ -13,7 +13,7 @@ use atoll_ports::backup::{BackupMoment, BackupSnapshot};
 use atoll_ports::cluster::FragmentVersion;
 use atoll_ports::session::BatchStream;
 use futures::{StreamExt as _, stream};
-use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
+use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;

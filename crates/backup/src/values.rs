@@ -107,7 +107,7 @@ fn read_number(input: &mut &[u8]) -> Option<u128> {
 mod tests {
     use super::*;
     use atoll_model::ExactType;
-    use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
+    use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 
     fn examples() -> Vec<(SqlType, Value)> {
         let texts = Value::Array(vec![Value::Null, Value::Text(String::new()), Value::Text("ä".repeat(100))]);

@@ -9,7 +9,6 @@ use atoll_model::{Error, ErrorKind, OutputFormats, Result, SqlType, Zone};
 use atoll_ports::session::ResultColumn;
 use atoll_sql::catalog::TypeId;
 use atoll_sql::types::{Datum, Numeric, Settings, result_text};
-use std::convert::Infallible;
 
 /// The wire format of a value.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -104,7 +103,7 @@ fn write_text_list(
                 text::write_quoted_element(&scratch, out);
             }
         }
-        Ok::<(), Infallible>(())
+        Ok::<(), !>(())
     });
 }
 

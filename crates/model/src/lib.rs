@@ -37,6 +37,7 @@ pub mod table_options;
 pub mod term_search;
 pub mod text;
 mod types;
+pub mod unicode;
 mod value;
 pub mod vector_search;
 mod votes;

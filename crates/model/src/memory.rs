@@ -82,7 +82,7 @@ impl Budget {
             _ => self.total() / 16,
         };
         let add = |reserved: usize| reserved.checked_add(bytes).filter(|sum| *sum <= self.limit() + headroom);
-        self.reserved.fetch_update(Relaxed, Relaxed, add).is_ok()
+        self.reserved.try_update(Relaxed, Relaxed, add).is_ok()
     }
 
     /// Returns the error for work that does not fit (53200).
@@ -128,7 +128,7 @@ impl Quota {
 
     /// Counts `bytes` more if `is_allowed` accepts the bytes that are held before that.
     pub fn add_if(&self, bytes: usize, is_allowed: impl Fn(usize) -> bool) -> bool {
-        self.used.fetch_update(Relaxed, Relaxed, |used| is_allowed(used).then_some(used + bytes)).is_ok()
+        self.used.try_update(Relaxed, Relaxed, |used| is_allowed(used).then_some(used + bytes)).is_ok()
     }
 
     /// Counts bytes regardless of the limit.

@@ -202,10 +202,10 @@ impl SqlType {
             | SqlType::Json
             | SqlType::Jsonb
             | SqlType::Inet
-            | SqlType::Array(_) => field.with_metadata([(TYPE_METADATA_KEY.to_string(), self.to_string())].into()),
+            | SqlType::Array(_) => field.with_metadata([(TYPE_METADATA_KEY.to_string(), self.to_string())]),
             // The name would not distinguish an exact type from its base type.
             SqlType::Exact(exact) => {
-                field.with_metadata([(TYPE_METADATA_KEY.to_string(), serde_json::json!(exact).to_string())].into())
+                field.with_metadata([(TYPE_METADATA_KEY.to_string(), serde_json::json!(exact).to_string())])
             }
             _ => field,
         }

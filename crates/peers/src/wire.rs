@@ -28,8 +28,10 @@ pub(crate) fn encode(value: &impl Serialize) -> Result<Bytes> {
 /// # Errors
 /// See [`encode`].
 pub(crate) fn encode_since(version: u8, value: &impl Serialize) -> Result<Bytes> {
-    let bytes = postcard::to_extend(value, vec![version]);
-    Ok(bytes.map_err(|error| Error::internal(format!("could not encode message: {error}")))?.into())
+    let mut bytes = vec![version];
+    postcard::to_extend(value, &mut bytes)
+        .map_err(|error| Error::internal(format!("could not encode message: {error}")))?;
+    Ok(bytes.into())
 }
 
 /// Decodes a value.

@@ -206,7 +206,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn row_version_follows_the_released_fields() -> Result<(), postcard::Error> {
+    fn row_version_follows_the_released_fields() -> Result<(), Box<dyn std::error::Error>> {
         let old = CallScope {
             site: SiteId(1),
             transaction: 2,
@@ -217,8 +217,8 @@ mod tests {
             row_version: None,
         };
         let new = CallScope { row_version: Some(100_000_007), ..old.clone() };
-        let old_bytes = postcard::to_extend(&old, Vec::new())?;
-        let new_bytes = postcard::to_extend(&new, Vec::new())?;
+        let old_bytes = postcard::to_vec(&old)?;
+        let new_bytes = postcard::to_vec(&new)?;
         assert!(new_bytes.starts_with(&old_bytes));
         assert_eq!(postcard::from_bytes::<CallScope>(&old_bytes)?.row_version, None);
         assert_eq!(postcard::from_bytes::<CallScope>(&new_bytes)?.row_version, new.row_version);
@@ -226,14 +226,14 @@ mod tests {
     }
 
     #[test]
-    fn effects_may_end_after_the_released_fields() -> Result<(), postcard::Error> {
+    fn effects_may_end_after_the_released_fields() -> Result<(), Box<dyn std::error::Error>> {
         let CallEffects { accesses, logged, counts, .. } = CallEffects::default();
-        let old_bytes = postcard::to_extend(&(vec![RelationId(4)], accesses, logged, counts), Vec::new())?;
+        let old_bytes = postcard::to_vec(&(vec![RelationId(4)], accesses, logged, counts))?;
         let effects = postcard::from_bytes::<CallEffects>(&old_bytes)?;
         assert_eq!(effects.locked, [RelationId(4)]);
         assert!(effects.notifications.is_empty());
         assert_eq!(effects.read, None);
-        assert!(postcard::to_extend(&effects, Vec::new())?.starts_with(&old_bytes));
+        assert!(postcard::to_vec(&effects)?.starts_with(&old_bytes));
         Ok(())
     }
 }

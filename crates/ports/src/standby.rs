@@ -35,7 +35,9 @@ impl ReplayPosition {
     /// # Errors
     /// `Internal`.
     pub fn encode(&self) -> Result<Vec<u8>> {
-        postcard::to_extend(self, vec![FORMAT]).map_err(|error| Error::internal(error.to_string()))
+        let mut bytes = vec![FORMAT];
+        postcard::to_extend(self, &mut bytes).map_err(|error| Error::internal(error.to_string()))?;
+        Ok(bytes)
     }
 
     /// Returns the position of the cluster `own`, given the stored value. Returns `None` if it has no copy yet.

@@ -153,7 +153,7 @@ fn interleave(samples: &mut [ReplicaSample]) -> Vec<Row> {
 fn distinct_in_sample(sample: &[Row], position: usize, rows: u64) -> f64 {
     let mut counts = BTreeMap::<Vec<u8>, usize>::new();
     for value in sample.iter().filter_map(|row| row.get(position)).filter(|value| !value.is_null()) {
-        *counts.entry(postcard::to_extend(value, Vec::new()).unwrap_or_default()).or_default() += 1;
+        *counts.entry(postcard::to_vec(value).unwrap_or_default()).or_default() += 1;
     }
     let counts: Vec<usize> = counts.into_values().collect();
     let present_share = counts.iter().sum::<usize>() as f64 / sample.len().max(1) as f64;

@@ -15,8 +15,10 @@ const USUAL_ID_BYTES: usize = 48;
 
 /// Returns the ID of the row with `key` in the fragment at `position`.
 pub(crate) fn encode(position: usize, key: &[Value]) -> Result<RowId> {
-    let bytes = postcard::to_extend(&(position, key), Vec::with_capacity(USUAL_ID_BYTES));
-    bytes.map(RowId::from).map_err(|error| Error::internal(format!("could not encode a row ID: {error}")))
+    let mut bytes = Vec::with_capacity(USUAL_ID_BYTES);
+    postcard::to_extend(&(position, key), &mut bytes)
+        .map_err(|error| Error::internal(format!("could not encode a row ID: {error}")))?;
+    Ok(RowId::from(bytes))
 }
 
 /// The inverse of [`encode`].

@@ -47,7 +47,7 @@ pub fn next() -> Uuid {
     let now = ticks(clock::now());
     let advance = |last: u64| Some(now.max(last + 1));
     // The closure always returns `Some`, so the update cannot fail.
-    let last = LAST.fetch_update(Ordering::Relaxed, Ordering::Relaxed, advance).unwrap_or_else(|last| last);
+    let last = LAST.try_update(Ordering::Relaxed, Ordering::Relaxed, advance).unwrap_or_else(|last| last);
     // The low 64 bits of a version 4 UUID are the variant and 62 random bits.
     let random = Uuid::new_v4().as_u128() & u128::from(u64::MAX);
     of_ticks(now.max(last + 1), random)

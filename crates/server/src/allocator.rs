@@ -8,15 +8,25 @@
 //!
 //! Invariant: a process that is far from its limit keeps both.
 
-/// The memory that huge pages and the allocator's large pages waste in a node that writes to several groups.
+/// An upper bound on the memory that huge pages waste in a node that writes to several groups.
 const WASTE_BYTES: usize = 256 << 20;
+
+/// Sets how soon mimalloc gives back freed memory. Its own environment variables take precedence.
+#[expect(unsafe_code, reason = "mimalloc has no safe wrapper for this function")]
+pub fn configure() {
+    use libmimalloc_sys::{mi_option_allow_thp, mi_option_arena_purge_mult, mi_option_set_default};
+    // SAFETY: `mi_option_set_default` takes no pointer and stores the value atomically.
+    unsafe {
+        // By default, mimalloc keeps freed pages for four seconds.
+        mi_option_set_default(mi_option_arena_purge_mult, 1);
+        // With the default of 2, even `mi_collect` gives back only whole huge pages.
+        mi_option_set_default(mi_option_allow_thp, 1);
+    }
+}
 
 /// Adapts the allocator to a process that has `resident` of its `total` bytes. Returns true if memory is scarce.
 pub fn adapt(resident: usize, total: usize) -> bool {
-    let saves_memory = !has_room_for_waste(resident, total);
-    atoll_allocator::avoid_large_pages(saves_memory);
-    #[cfg(target_os = "linux")]
-    disable_huge_pages(saves_memory);
+    disable_huge_pages(!has_room_for_waste(resident, total));
     let is_scarce = resident > total / 2;
     if is_scarce {
         free_unused_pages();
@@ -44,6 +54,9 @@ fn disable_huge_pages(disable: bool) {
         let _ = set_thp_disable(disable);
     }
 }
+
+#[cfg(not(target_os = "linux"))]
+fn disable_huge_pages(_: bool) {}
 
 #[cfg(test)]
 mod tests {

@@ -3,7 +3,6 @@
 //! Invariant: a server is ready as soon as it has recovered its data and opened its listeners. Readiness does not wait
 //! for other nodes, because operators start them one at a time. The status line shows what a node is waiting for.
 
-use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -24,7 +23,7 @@ pub fn starting() {
 }
 
 /// Reports readiness, and then keeps the status line current until the future is dropped.
-pub async fn serving(sql_addr: SocketAddr, mut availability: watch::Receiver<Availability>) -> Infallible {
+pub async fn serving(sql_addr: SocketAddr, mut availability: watch::Receiver<Availability>) -> ! {
     let mut reported = status(sql_addr, &availability.borrow_and_update());
     notify(&[NotifyState::Ready, NotifyState::Status(&reported)]);
     while availability.changed().await.is_ok() {

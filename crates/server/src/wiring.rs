@@ -241,6 +241,7 @@ pub async fn start(config: &ServeConfig) -> Result<RunningServer, StartError> {
     let MemorySizes { total, queries, columns, blocks } = MemorySizes::of(config);
     tracing::info!(%total, %queries, %columns, %blocks, "memory sizes");
     resources::lock().memory_total_bytes = Some(total.0);
+    crate::allocator::configure();
     // The recovery of the store already allocates much.
     crate::allocator::adapt(0, MemorySizes::of(config).budget().as_usize());
     if let Some(path) = &config.backup_key_file {

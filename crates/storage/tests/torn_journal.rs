@@ -7,7 +7,7 @@
 use atoll_model::{Error, ErrorKind};
 use atoll_storage::{Store, StoreOptions, TxnOptions};
 use rand::rngs::StdRng;
-use rand::{Rng as _, RngCore as _, SeedableRng as _};
+use rand::{Rng as _, RngExt as _, SeedableRng as _};
 use std::fs;
 use std::io::{self, Write as _};
 use std::ops::{Bound, Range};

@@ -25,6 +25,7 @@ const SCALAR_BYTES: usize = 66;
 const UNCOMPRESSED_POINT: u8 = 4;
 
 static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
+    #[expect(deprecated, reason = "the post-quantum provider needs a second cryptographic library")]
     let mut provider = crypto::ring::default_provider();
     let WebPkiSupportedAlgorithms { all, mapping } = provider.signature_verification_algorithms;
     let mut mapping = mapping.to_vec();

@@ -105,8 +105,9 @@ impl RelayOutcome {
 }
 
 fn encode_relay_message(header: &impl Serialize, payload: &[u8]) -> Result<Bytes> {
-    let written = postcard::to_extend(header, Vec::with_capacity(payload.len() + 64));
-    let mut bytes = written.map_err(|error| Error::internal(format!("could not encode relay message: {error}")))?;
+    let mut bytes = Vec::with_capacity(payload.len() + 64);
+    postcard::to_extend(header, &mut bytes)
+        .map_err(|error| Error::internal(format!("could not encode relay message: {error}")))?;
     bytes.extend_from_slice(payload);
     Ok(bytes.into())
 }

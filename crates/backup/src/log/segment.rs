@@ -33,8 +33,10 @@ struct FrameHeader {
     sequences: SequencePositions,
 }
 
-fn append(value: &impl Serialize, out: Vec<u8>) -> Result<Vec<u8>> {
-    postcard::to_extend(value, out).map_err(|error| Error::internal(format!("could not encode a segment: {error}")))
+fn append(value: &impl Serialize, mut out: Vec<u8>) -> Result<Vec<u8>> {
+    postcard::to_extend(value, &mut out)
+        .map_err(|error| Error::internal(format!("could not encode a segment: {error}")))?;
+    Ok(out)
 }
 
 /// Returns the bytes of a segment.
@@ -69,7 +71,7 @@ async fn next_frame(state: (FrameHeader, EncodedEvents)) -> Result<Option<(Bytes
 }
 
 /// Decodes the content of a frame.
-fn decode(payload: &[u8]) -> postcard::Result<(FrameHeader, VecDeque<LogEvent>)> {
+fn decode(payload: &[u8]) -> Result<(FrameHeader, VecDeque<LogEvent>), Box<dyn std::error::Error>> {
     let (header, mut rest) = postcard::take_from_bytes::<FrameHeader>(payload)?;
     let mut events = VecDeque::new();
     while !rest.is_empty() {

@@ -7,7 +7,7 @@ use atoll_ports::site::RowChange;
 use futures::{FutureExt as _, StreamExt as _, stream};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 fn stamp(time: i64) -> Stamp {
     Stamp { run: 1, time: time << (PERIOD_BITS - 3) }
@@ -60,7 +60,7 @@ impl ChangeCapture for Database {
         {
             let changes = vec![RowChange::Insert(vec![Value::Text("x".repeat(state.row_bytes))])];
             let action = LoggedAction::Rows(LoggedRows { columns: vec![ColumnId(1)], is_copy: false, changes });
-            let change = postcard::to_extend(&LoggedChange { table: RelationId(time as u32), action }, Vec::new());
+            let change = postcard::to_vec(&LoggedChange { table: RelationId(time as u32), action });
             let begin = LogEvent::Begin { stamp: stamp(time), catalog: stamp(0) };
             events.extend([begin, LogEvent::Change(change.expect("a change")), LogEvent::Commit].map(Ok));
         }

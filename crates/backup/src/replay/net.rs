@@ -161,7 +161,7 @@ mod tests {
     use super::*;
     use crate::restore::spool::SpoolFile;
     use atoll_model::{Column, RelationId, SqlType};
-    use rand::{Rng as _, SeedableRng as _};
+    use rand::{RngExt as _, SeedableRng as _};
 
     #[test]
     fn net_changes_lead_from_the_first_state_to_the_last_under_any_memory_limit() -> Result<()> {

@@ -366,7 +366,7 @@ impl<R: Reduction> Partitions<R> {
 mod tests {
     use super::*;
     use atoll_model::{Column, SqlType, UnreadValue};
-    use rand::{Rng as _, SeedableRng as _};
+    use rand::{RngExt as _, SeedableRng as _};
 
     #[test]
     fn reduction_equals_replay_under_any_memory_limit() -> Result<()> {

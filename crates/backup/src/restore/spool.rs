@@ -49,7 +49,7 @@ impl Spool {
     /// Appends a value in memory, and returns its size.
     pub(crate) fn push(&mut self, value: &impl Serialize) -> Result<usize> {
         let before = self.buffer.len();
-        self.buffer = postcard::to_extend(value, std::mem::take(&mut self.buffer)).map_err(codec_error)?;
+        postcard::to_extend(value, &mut self.buffer).map_err(codec_error)?;
         Ok(self.buffer.len() - before)
     }
 
@@ -117,6 +117,6 @@ pub(crate) fn file_error(error: io::Error) -> Error {
         .hint("The setting limits.spill_dir names the directory for temporary files.")
 }
 
-pub(crate) fn codec_error(error: postcard::Error) -> Error {
+pub(crate) fn codec_error(error: impl std::error::Error) -> Error {
     Error::internal(format!("invalid value in a temporary file: {error}"))
 }

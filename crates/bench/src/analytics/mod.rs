@@ -170,11 +170,7 @@ async fn update_in_advance(atoll: &Server, update: &Update, seconds: u32) -> Res
     Ok(rows)
 }
 
-async fn keep_updating(
-    atoll: &Server,
-    update: &Update,
-    rows: &mut u64,
-) -> Result<std::convert::Infallible, BenchError> {
+async fn keep_updating(atoll: &Server, update: &Update, rows: &mut u64) -> Result<!, BenchError> {
     let mut client = atoll.target.connect().await?;
     let mut ticks = tokio::time::interval(Duration::from_secs(1) * ROWS_PER_UPDATE / UPDATED_ROWS_PER_SECOND);
     loop {

@@ -8,7 +8,7 @@ use std::sync::LazyLock;
 
 use bytes::BytesMut;
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use tokio_postgres::types::{IsNull, ToSql, Type, to_sql_checked};
 
 use crate::error::BenchError;

@@ -234,7 +234,7 @@ impl<'a> Fields<'a> {
     fn formats(&mut self) -> Result<Formats> {
         let count = usize::from(self.u16()?);
         let bytes = self.take(count * 2)?;
-        let mut codes = bytes.chunks_exact(2).map(|b| format(u16::from_be_bytes([b[0], b[1]])));
+        let mut codes = bytes.as_chunks().0.iter().map(|code| format(u16::from_be_bytes(*code)));
         match count {
             0 => Ok(Formats::All(Format::Text)),
             1 => Ok(Formats::All(codes.next().unwrap_or(Ok(Format::Text))?)),
@@ -282,7 +282,7 @@ impl Frame {
                 let sql = fields.text()?;
                 let count = usize::from(fields.u16()?);
                 let types = fields.take(count * 4)?;
-                let types = types.chunks_exact(4).map(|b| u32::from_be_bytes([b[0], b[1], b[2], b[3]])).collect();
+                let types = types.as_chunks().0.iter().copied().map(u32::from_be_bytes).collect();
                 Message::Parse { name, sql, types }
             }
             b'B' => {

@@ -75,7 +75,7 @@ pub(super) const NAME: Plain<String> =
     Plain { parse: |_, text| Ok(name_in_option(text)), print: |name, quote_name| quote::string(&quote_name(name)) };
 /// A name, or `none`.
 pub(super) const NAME_OR_NONE: Plain<Option<String>> = Plain {
-    parse: |_, text| Ok(Some(name_in_option(text)).filter(|_| !text.trim().eq_ignore_ascii_case("none"))),
+    parse: |_, text| Ok((!text.trim().eq_ignore_ascii_case("none")).then(|| name_in_option(text))),
     print: |name, quote_name| match name.as_deref() {
         None => quote::string("none"),
         Some("none") => quote::string(&quote::identifier("none")),

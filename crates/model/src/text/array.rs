@@ -12,7 +12,6 @@ pub use literal::{ArrayLiteral, check_dimension_count, element_needs_quotes, wri
 use super::{parse_in, write_in};
 use crate::{Result, SqlType, TextBudget, Value, Zone};
 use std::borrow::Cow;
-use std::convert::Infallible;
 
 /// Parses an array with elements of type `item`, using the given session time zone.
 ///
@@ -38,7 +37,7 @@ pub(super) fn write(item: &SqlType, dimensions: &[(i32, i32)], elements: &[Value
             let text = out.split_off(start);
             write_quoted_element(&text, out);
         }
-        Ok::<(), Infallible>(())
+        Ok::<(), !>(())
     });
 }
 

@@ -104,8 +104,10 @@ fn insertion(mut key: Row, body: Vec<u8>) -> Vec<RowChange> {
 }
 
 /// Appends the encoding of a value to `out`.
-pub(crate) fn encode(value: &impl Serialize, out: Vec<u8>) -> Result<Vec<u8>> {
-    postcard::to_extend(value, out).map_err(|error| Error::internal(format!("could not encode a change: {error}")))
+pub(crate) fn encode(value: &impl Serialize, mut out: Vec<u8>) -> Result<Vec<u8>> {
+    postcard::to_extend(value, &mut out)
+        .map_err(|error| Error::internal(format!("could not encode a change: {error}")))?;
+    Ok(out)
 }
 
 pub(crate) fn damaged_error() -> Error {

@@ -123,7 +123,7 @@ async fn fetch_members(peer: &Peer) -> Option<Lags> {
 }
 
 /// Replaces all applied entries with a snapshot.
-async fn compact_log(raft: &Raft) -> Result<(), Fatal<u64>> {
+async fn compact_log(raft: &Raft) -> Result<(), Box<Fatal<u64>>> {
     let Some(applied) = raft.metrics().borrow().last_applied else { return Ok(()) };
     raft.trigger().snapshot().await?;
     // If the snapshot takes longer, the remaining entries are purged in a later round.
@@ -131,12 +131,12 @@ async fn compact_log(raft: &Raft) -> Result<(), Fatal<u64>> {
         .wait(Some(SNAPSHOT_TIMEOUT))
         .metrics(|metrics| metrics.snapshot >= Some(applied), "snapshot is built")
         .await;
-    raft.trigger().purge_log(applied.index).await
+    Ok(raft.trigger().purge_log(applied.index).await?)
 }
 
 /// Completes a joint-consensus membership change. It has two steps, and a leader that fails between them leaves the
 /// second to its successor.
-async fn finish_change(raft: &Raft, previously_pending: &mut Option<u64>) -> Result<(), Fatal<u64>> {
+async fn finish_change(raft: &Raft, previously_pending: &mut Option<u64>) -> Result<(), Box<Fatal<u64>>> {
     let metrics = raft.metrics().borrow().clone();
     metrics.running_state?;
     let membership = &metrics.membership_config;

@@ -170,8 +170,10 @@ impl LogEntry {
     }
 }
 
-fn encode(value: &impl Serialize, buffer: Vec<u8>) -> Result<Vec<u8>> {
-    postcard::to_extend(value, buffer).map_err(|error| Error::internal(format!("could not encode log entry: {error}")))
+fn encode(value: &impl Serialize, mut buffer: Vec<u8>) -> Result<Vec<u8>> {
+    postcard::to_extend(value, &mut buffer)
+        .map_err(|error| Error::internal(format!("could not encode log entry: {error}")))?;
+    Ok(buffer)
 }
 
 fn damaged(reason: impl fmt::Display) -> Error {

@@ -29,8 +29,8 @@ pub trait Codec: Clone + Default + Send + Sync {
 /// # Errors
 /// `Internal` if the value has no encoding.
 pub fn encode<T: Serialize + ?Sized>(value: &T, out: &mut Vec<u8>) -> Result<()> {
-    let failed = |error: postcard::Error| Error::internal(format!("could not encode a value to spill: {error}"));
-    postcard::serialize_with_flavor(value, Appender(out)).map_err(failed)
+    postcard::to_extend(value, out)
+        .map_err(|error| Error::internal(format!("could not encode a value to spill: {error}")))
 }
 
 /// Reads a value that [`encode`] has written, and moves `bytes` beyond it.
@@ -46,28 +46,6 @@ pub fn decode<'a, T: Deserialize<'a>>(bytes: &mut &'a [u8]) -> Result<T> {
 
 pub(super) fn damaged() -> Error {
     Error::new(ErrorKind::Io, "could not read spill file: its contents are damaged")
-}
-
-struct Appender<'a>(&'a mut Vec<u8>);
-
-impl postcard::ser_flavors::Flavor for Appender<'_> {
-    type Output = ();
-
-    #[inline]
-    fn try_extend(&mut self, bytes: &[u8]) -> postcard::Result<()> {
-        self.0.extend_from_slice(bytes);
-        Ok(())
-    }
-
-    #[inline]
-    fn try_push(&mut self, byte: u8) -> postcard::Result<()> {
-        self.0.push(byte);
-        Ok(())
-    }
-
-    fn finalize(self) -> postcard::Result<()> {
-        Ok(())
-    }
 }
 
 /// The codec of rows.

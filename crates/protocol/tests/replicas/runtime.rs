@@ -292,7 +292,7 @@ impl GroupSimulation {
             return self.propose(driver_index);
         }
         let config = match self.faults.bug {
-            InjectedBug::NoJointPhase => Some(&runtime.target_config).filter(|_| runtime.driver.committed() > 0),
+            InjectedBug::NoJointPhase => (runtime.driver.committed() > 0).then_some(&runtime.target_config),
             _ => runtime.driver.config_to_store(),
         };
         if let Some(config) = config.filter(|_| runtime.driver.epoch() == self.epoch) {

@@ -3,6 +3,7 @@
 //! Invariant: the state of a group is limited like the size of a value. Rows reach DataFusion in batches, except
 //! those with a `numeric`: they are kept until the end, when their greatest scale is known.
 
+use super::median::Median;
 use super::registry::AGGREGATES;
 use super::values;
 use crate::read::function_error;
@@ -110,6 +111,9 @@ fn new_accumulator(
     arrays: &[ArrayRef],
     fields: &[FieldRef],
 ) -> Result<Box<dyn datafusion_expr::Accumulator>, DataFusionError> {
+    if udf.name() == "median" {
+        return Ok(Box::<Median>::default());
+    }
     let mut exprs: Vec<Arc<dyn PhysicalExpr>> = Vec::new();
     for (index, (array, field)) in arrays.iter().zip(fields).enumerate() {
         if index < row_arguments(udf.name()) {

@@ -4,6 +4,7 @@
 //! calls them like any other function, so they are never sent to a site.
 
 mod aggregate;
+mod median;
 mod range;
 mod registry;
 mod scalar;

@@ -48,7 +48,7 @@ impl<'a> Batch<'a> {
     pub fn for_each_row(self, mut visit: impl FnMut(usize, &[Datum]) -> Result<()>) -> Result<()> {
         let mut columns = self.decode()?;
         if let [only] = columns.as_slice() {
-            return only.chunks_exact(1).enumerate().try_for_each(|(row, values)| visit(row, values));
+            return only.iter().map(std::slice::from_ref).enumerate().try_for_each(|(row, values)| visit(row, values));
         }
         let mut values = vec![Datum::Null; columns.len()];
         (0..self.rows).try_for_each(|row| {

@@ -53,7 +53,8 @@ pub(super) fn semijoin(cx: &mut Context<'_>, node: &mut Node, condition: &algebr
             if rows.correlation.is_empty() && left.any_column_refs() && right.any_column_refs() =>
         {
             let join = node::join(node.plan.clone(), kind, rows.plan, None)?;
-            node.plan = Arc::new(LogicalPlan::Join(Join { on: vec![(*left, *right)], null_aware: true, ..join }));
+            let join = Join { on: vec![(*left, *right)], null_aware: true, null_aware_value_keys: 1, ..join };
+            node.plan = Arc::new(LogicalPlan::Join(join));
             node.set_computed(node.estimate.rows);
             Some(())
         }

@@ -4,7 +4,7 @@
 
 use atoll_model::quote::split_identifiers;
 use atoll_model::text::parse_bool;
-use atoll_model::{Error, ErrorKind, Result};
+use atoll_model::{Error, ErrorKind, Result, unicode};
 
 /// The parameters of one version of an extension.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -112,7 +112,7 @@ fn assignment(line: &str) -> Option<(&str, String)> {
 
 /// Splits off the leading letters, digits and `symbols`, if there are any.
 fn word<'t>(text: &'t str, symbols: &str) -> Option<(&'t str, &'t str)> {
-    let length = text.find(|c: char| !c.is_alphanumeric() && !symbols.contains(c)).unwrap_or(text.len());
+    let length = text.find(|c: char| !unicode::is_alphanumeric(c) && !symbols.contains(c)).unwrap_or(text.len());
     (length > 0).then(|| text.split_at(length))
 }
 

@@ -46,7 +46,7 @@ impl ComputedRows {
             }
             Rows::Streamed(stream) => {
                 let partitions = vec![stream.clone()];
-                let columns = scan.projection.as_ref();
+                let columns = scan.projection.as_deref();
                 Ok(Arc::new(StreamingTableExec::try_new(schema, partitions, columns, None, false, scan.fetch)?))
             }
         }

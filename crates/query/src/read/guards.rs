@@ -10,7 +10,9 @@ use super::{numeric, rewriting};
 use arrow::datatypes::DataType;
 use datafusion_common::Result;
 use datafusion_common::tree_node::{Transformed, TransformedResult, TreeNode};
-use datafusion_expr::utils::{conjunction, split_conjunction, split_conjunction_owned};
+use datafusion_expr::utils::{
+    conjunction, disjunction, split_binary, split_binary_owned, split_conjunction, split_conjunction_owned,
+};
 use datafusion_expr::{
     BinaryExpr, ColumnarValue, Expr, Filter, LogicalPlan, Operator, ScalarUDF, Volatility, create_udf, lit,
 };
@@ -113,7 +115,8 @@ pub(super) fn remove_markers(plan: LogicalPlan) -> Result<LogicalPlan> {
     .data()
 }
 
-/// Moves the conditions that may fail to the end of their filter or join.
+/// Moves the conditions that may fail to the end of their filter or join. It does the same in each branch of an OR,
+/// because DataFusion puts the comparisons with constants last when it simplifies a branch.
 #[derive(Debug)]
 pub(super) struct GuardsFirst;
 
@@ -132,13 +135,31 @@ impl OptimizerRule for GuardsFirst {
             LogicalPlan::Join(join) => join.filter.as_mut(),
             _ => None,
         };
-        let is_ordered = |condition: &Expr| split_conjunction(condition).into_iter().map(may_fail).is_sorted();
-        let Some(condition) = condition.filter(|own| !is_ordered(own)) else {
+        let Some(condition) = condition.filter(|own| !has_guards_first(own)) else {
             return Ok(Transformed::no(plan));
         };
-        let mut conditions = split_conjunction_owned(std::mem::take(condition));
-        conditions.sort_by_cached_key(may_fail);
-        *condition = conjunction(conditions).unwrap_or_else(|| lit(true));
+        *condition = put_guards_first(std::mem::take(condition));
         Ok(Transformed::yes(plan))
     }
+}
+
+fn is_disjunction(condition: &Expr) -> bool {
+    matches!(condition, Expr::BinaryExpr(BinaryExpr { op: Operator::Or, .. }))
+}
+
+fn has_guards_first(condition: &Expr) -> bool {
+    let conditions = split_conjunction(condition);
+    let disjunctions = conditions.iter().copied().filter(|own| is_disjunction(own));
+    let mut branches = disjunctions.flat_map(|own| split_binary(own, Operator::Or));
+    conditions.iter().copied().map(may_fail).is_sorted() && branches.all(has_guards_first)
+}
+
+fn put_guards_first(condition: Expr) -> Expr {
+    let mut conditions = split_conjunction_owned(condition);
+    for own in conditions.iter_mut().filter(|own| is_disjunction(own)) {
+        let branches = split_binary_owned(std::mem::take(own), Operator::Or);
+        *own = disjunction(branches.into_iter().map(put_guards_first)).unwrap_or_else(|| lit(false));
+    }
+    conditions.sort_by_cached_key(may_fail);
+    conjunction(conditions).unwrap_or_else(|| lit(true))
 }

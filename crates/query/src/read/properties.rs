@@ -13,7 +13,7 @@ use datafusion_common::{JoinType, Result, Statistics};
 use datafusion_execution::{SendableRecordBatchStream, TaskContext};
 use datafusion_physical_expr::{EquivalenceProperties, PhysicalExpr};
 use datafusion_physical_optimizer::PhysicalOptimizerRule;
-use datafusion_physical_plan::execution_plan::CardinalityEffect;
+use datafusion_physical_plan::execution_plan::{CardinalityEffect, LimitBehavior};
 use datafusion_physical_plan::filter_pushdown::{
     ChildPushdownResult, FilterDescription, FilterPushdownPhase, FilterPushdownPropagation,
 };
@@ -142,10 +142,11 @@ impl ExecutionPlan for InputExec {
         vec![&self.input]
     }
 
-    fn with_new_children(self: Arc<Self>, inputs: Vec<Arc<dyn ExecutionPlan>>) -> Result<Arc<dyn ExecutionPlan>> {
-        let inputs =
-            inputs.into_iter().map(|input| Arc::new(InputExec::new(input, self.hidden)) as Arc<dyn ExecutionPlan>);
-        inputs.last().ok_or_else(|| datafusion_common::internal_datafusion_err!("InputExec requires an input plan"))
+    fn with_new_children(self: Arc<Self>, mut inputs: Vec<Arc<dyn ExecutionPlan>>) -> Result<Arc<dyn ExecutionPlan>> {
+        let Some(input) = inputs.pop() else {
+            return datafusion_common::internal_err!("InputExec requires an input plan");
+        };
+        Ok(Arc::new(InputExec::new(input, self.hidden)))
     }
 
     fn apply_expressions(
@@ -167,8 +168,8 @@ impl ExecutionPlan for InputExec {
         Ok(inputs[0].clone())
     }
 
-    fn supports_limit_pushdown(&self) -> bool {
-        true
+    fn limit_behavior(&self) -> LimitBehavior {
+        LimitBehavior::MoveToInput
     }
 
     fn cardinality_effect(&self) -> CardinalityEffect {

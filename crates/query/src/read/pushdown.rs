@@ -20,6 +20,7 @@ use datafusion_common::config::ConfigOptions;
 use datafusion_common::tree_node::{Transformed, TreeNode};
 use datafusion_physical_expr::projection::ProjectionExprs;
 use datafusion_physical_optimizer::PhysicalOptimizerRule;
+use datafusion_physical_optimizer::eliminate_constant_join::EliminateConstantJoin;
 use datafusion_physical_optimizer::filter_pushdown::FilterPushdown;
 use datafusion_physical_optimizer::join_selection::JoinSelection;
 use datafusion_physical_optimizer::optimizer::PhysicalOptimizer;
@@ -38,6 +39,8 @@ pub(super) fn rules(reads_many_rows: bool) -> Vec<Arc<dyn PhysicalOptimizerRule 
     let after = post.name().to_owned();
     let safe: Arc<dyn PhysicalOptimizerRule + Send + Sync> = Arc::new(SafeFilterPushdown(post));
     let mut rules = PhysicalOptimizer::new().rules;
+    // This rule would call functions during planning, and create filters that the logical rules have not normalized.
+    rules.retain(|rule| rule.name() != EliminateConstantJoin::new().name());
     // DataFusion runs filter pushdown twice. Remove the first pass, in which fragment scans accept no predicates.
     rules.retain(|rule| rule.name() != before || rule.name() == after);
     for rule in rules.iter_mut().filter(|r| r.name() == after) {

@@ -152,6 +152,10 @@ fn push_down(mut plan: LogicalPlan, config: &dyn OptimizerConfig) -> Result<Tran
     }
     let keys = join_below_filters(&mut plan).map(|join| std::mem::take(&mut join.on));
     let mut pushed = PushDownFilter::new().rewrite(plan, config)?;
+    // Conditions that contradict each other leave no join.
+    if matches!(pushed.data, LogicalPlan::EmptyRelation(_)) {
+        return Ok(pushed);
+    }
     let Some((join, keys)) = join_below_filters(&mut pushed.data).zip(keys) else {
         return internal_err!("filter pushdown has moved a join");
     };

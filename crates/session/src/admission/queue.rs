@@ -101,7 +101,7 @@ impl<W> Queue<W> {
 mod tests {
     use super::*;
     use rand::rngs::StdRng;
-    use rand::{Rng as _, SeedableRng as _};
+    use rand::{RngExt as _, SeedableRng as _};
     use std::collections::VecDeque;
     use std::time::Instant;
 

@@ -97,7 +97,7 @@ fn job_row(job: JobRecord) -> Row {
         Value::Text(job.kind),
         Value::Text(job.repository),
         Value::Text(state.to_owned()),
-        text(Some(job.progress.phase).filter(|_| !is_done)),
+        text((!is_done).then_some(job.progress.phase)),
         number(job.progress.rows),
         number(if is_done { job.progress.rows } else { job.progress.total_rows }),
         number(job.progress.bytes),

@@ -97,7 +97,7 @@ pub(super) async fn execute(cx: &StatementContext, bound: BoundDdl) -> Result<()
         match step {
             DdlStep::Check { .. } if enforced.contains(&position) => {}
             DdlStep::Apply(command) | DdlStep::Cascade(command) | DdlStep::Replace(command) => {
-                let truncation = Some(command).filter(|_| tag == "TRUNCATE TABLE");
+                let truncation = (tag == "TRUNCATE TABLE").then_some(command);
                 super::triggers::fire_for_truncate(cx, truncation, atoll_model::TriggerTiming::Before).await?;
                 let before = cx.catalog();
                 let progress = index_progress::start_step(cx, command);

@@ -187,7 +187,7 @@ fn invoke<'a>(
         let has_own_settings = definition.security_definer || !definition.settings.is_empty();
         let (control, trigger) = match caller {
             Caller::Statement | Caller::EventTrigger(_) => (None, None),
-            Caller::NonAtomic(control) => (Some(control).filter(|_| !has_own_settings), None),
+            Caller::NonAtomic(control) => ((!has_own_settings).then_some(control), None),
             Caller::Trigger(call) => (None, Some(call)),
         };
         // CREATE TRIGGER has checked the privilege for a trigger function. Built-in functions need none.

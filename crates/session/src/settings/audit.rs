@@ -246,7 +246,7 @@ mod tests {
     use super::AuditClass::*;
     use super::*;
     use rand::rngs::StdRng;
-    use rand::{Rng as _, SeedableRng as _};
+    use rand::{RngExt as _, SeedableRng as _};
 
     #[test]
     fn items_add_and_remove_classes_in_order() {

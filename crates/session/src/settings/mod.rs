@@ -32,7 +32,7 @@ pub(crate) use units::switch;
 pub(crate) use values::{Forwarding, Relay, isolation, text_of, warning};
 
 use atoll_model::text::DateStyle;
-use atoll_model::{Catalog, DatabaseId, Error, ErrorKind, Result, RoleLimit};
+use atoll_model::{Catalog, DatabaseId, Error, ErrorKind, Result, RoleLimit, unicode};
 use atoll_ports::calls::CallSettings;
 use atoll_ports::cluster::{Cluster, Release};
 use atoll_ports::site::{BranchOptions, ReadConsistency};
@@ -122,7 +122,7 @@ impl Settings {
         match name.split_once('.') {
             Some(_) if audit::has_prefix(name) => Err(unrecognized(name)),
             Some((prefix, rest)) if !prefix.is_empty() && !rest.is_empty() && !prefix.eq_ignore_ascii_case("atoll") => {
-                Ok(SettingName::Custom(name.to_lowercase()))
+                Ok(SettingName::Custom(unicode::to_lowercase(name)))
             }
             _ => catalog::setting_named(name).map(SettingName::Unlisted).ok_or_else(|| unrecognized(name)),
         }

@@ -108,9 +108,7 @@ impl Forecast {
 
     /// Counts an execution, and returns true if it should be shipped.
     pub(crate) fn begin_run(&self) -> bool {
-        self.remaining_local_runs
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |runs| runs.checked_sub(1))
-            .is_err()
+        self.remaining_local_runs.try_update(Ordering::Relaxed, Ordering::Relaxed, |runs| runs.checked_sub(1)).is_err()
     }
 
     pub(crate) fn record_declined(&self) {
@@ -259,7 +257,7 @@ impl<'a> Search<'a> {
         let catalog = self.catalog;
         let is_readable = |id: &RelationId| catalog.tables().contains_key(id) || catalog.views().contains_key(id);
         let reads = self.visited.iter().copied().filter(is_readable).collect();
-        let group = Some(*self.groups.first()?).filter(|_| self.groups.len() == 1);
+        let group = (self.groups.len() == 1).then_some(*self.groups.first()?);
         Some(Arc::new(Forecast { group, relations, reads, remaining_local_runs: AtomicU32::new(0) }))
     }
 

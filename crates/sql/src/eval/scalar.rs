@@ -278,7 +278,7 @@ fn test(test: Test, value: &Datum) -> bool {
 
 fn compare_rows(m: &impl Values, calls: &[FunctionCall], values: &[Datum]) -> Result<Datum> {
     let mut result = Datum::Null;
-    for (call, operands) in calls.iter().zip(values.chunks_exact(2)) {
+    for (call, operands) in calls.iter().zip(values.as_chunks::<2>().0) {
         result = predicate(m, call, operands)?;
         if decides(&result, operands)? {
             break;

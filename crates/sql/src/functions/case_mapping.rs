@@ -4,7 +4,7 @@
 
 use super::string::ctype::{Class, Locale};
 use crate::types::Collation;
-use atoll_model::{Result, check_value_size};
+use atoll_model::{Result, check_value_size, unicode};
 use unicode_normalization::char::is_combining_mark;
 
 /// Applies the function with the given name by the rules of a locale.
@@ -24,20 +24,22 @@ fn has_dotless_i(language: &str) -> bool {
 }
 
 fn upper(text: &str, language: &str) -> String {
-    if has_dotless_i(language) { text.replace('i', "İ").to_uppercase() } else { text.to_uppercase() }
+    if has_dotless_i(language) { unicode::to_uppercase(&text.replace('i', "İ")) } else { unicode::to_uppercase(text) }
 }
 
 fn lower(text: &str, language: &str) -> String {
     if has_dotless_i(language) {
-        text.replace('I', "ı").replace('İ', "i").to_lowercase()
+        unicode::to_lowercase(&text.replace('I', "ı").replace('İ', "i"))
     } else {
-        text.to_lowercase()
+        unicode::to_lowercase(text)
     }
 }
 
 /// Capitalizes the first letter or digit of a word.
 fn title(word: &str, language: &str) -> String {
-    let Some((start, first)) = word.char_indices().find(|(_, c)| c.is_alphanumeric()) else { return word.to_owned() };
+    let Some((start, first)) = word.char_indices().find(|&(_, c)| unicode::is_alphanumeric(c)) else {
+        return word.to_owned();
+    };
     let prefix = &word[..start];
     let lowered = lower(&word[start..], language);
     // The whole word is mapped, because the form of a sigma depends on its neighbors.
@@ -53,7 +55,7 @@ fn title(word: &str, language: &str) -> String {
         _ => upper(&first.to_string(), language),
     };
     let (head, tail) = capital.split_at(capital.chars().next().map_or(0, char::len_utf8));
-    [prefix, head, &tail.to_lowercase(), rest].concat()
+    [prefix, head, &unicode::to_lowercase(tail), rest].concat()
 }
 
 /// Splits a text into runs of letters and digits, and runs of other characters.
@@ -69,7 +71,7 @@ fn runs(mut text: &str) -> impl Iterator<Item = &str> {
 
 /// Splits a text at Unicode's word boundaries, as far as they concern scripts with case.
 fn words(mut text: &str) -> impl Iterator<Item = &str> {
-    let is_letter = |c: char| c.to_lowercase().ne(c.to_uppercase()) || c.is_lowercase() || is_combining_mark(c);
+    let is_letter = |c: char| unicode::has_case_mapping(c) || unicode::is_lowercase(c) || is_combining_mark(c);
     let is_part = move |c: char| is_letter(c) || c.is_ascii_digit() || c == '_';
     std::iter::from_fn(move || {
         let mut previous = text.chars().next()?;

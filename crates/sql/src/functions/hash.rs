@@ -71,7 +71,7 @@ fn hash_value(value: &Datum, seed: i64) -> Result<i64> {
         },
         Datum::Extended(Extended::Tid(_)) => {
             let mut bytes = binary_format(value);
-            bytes.chunks_exact_mut(2).for_each(<[u8]>::reverse);
+            bytes.as_chunks_mut::<2>().0.iter_mut().for_each(|pair| pair.reverse());
             hash(&bytes, seed)
         }
         Datum::Numeric(number) => hash_numeric(number, seed),
@@ -106,7 +106,7 @@ fn hash_numeric(number: &Numeric, seed: i64) -> i64 {
     if digits.is_empty() {
         return seed.wrapping_sub(i64::from(number.is_finite()));
     }
-    digits.chunks_exact_mut(2).for_each(<[u8]>::reverse);
+    digits.as_chunks_mut::<2>().0.iter_mut().for_each(|pair| pair.reverse());
     hash(digits, seed) ^ i64::from(i16::from_be_bytes([header[2], header[3]]))
 }
 
@@ -170,14 +170,14 @@ fn hash(bytes: &[u8], seed: i64) -> i64 {
         state[1] = state[1].wrapping_add(seed as u32);
         state = mix(state);
     }
-    let mut chunks = bytes.chunks_exact(12);
-    for chunk in &mut chunks {
-        for (word, four) in state.iter_mut().zip(chunk.chunks_exact(4)) {
-            *word = word.wrapping_add(u32::from_le_bytes([four[0], four[1], four[2], four[3]]));
+    let (chunks, remainder) = bytes.as_chunks::<12>();
+    for chunk in chunks {
+        for (word, four) in state.iter_mut().zip(chunk.as_chunks().0) {
+            *word = word.wrapping_add(u32::from_le_bytes(*four));
         }
         state = mix(state);
     }
-    for (offset, byte) in chunks.remainder().iter().enumerate() {
+    for (offset, byte) in remainder.iter().enumerate() {
         // The lowest byte of the last word is reserved for the length.
         let shift = if offset < 8 { offset % 4 } else { offset % 4 + 1 } * 8;
         state[offset / 4] = state[offset / 4].wrapping_add(u32::from(*byte) << shift);

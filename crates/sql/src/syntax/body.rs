@@ -5,7 +5,7 @@
 use super::KeywordCategory;
 use super::lexer::{self, TokenKind as T};
 use super::tree::Position;
-use atoll_model::{EndpointStatement, Error, ErrorKind, Result};
+use atoll_model::{EndpointStatement, Error, ErrorKind, Result, unicode};
 use std::collections::HashMap;
 
 /// Returns the statements of a body, with `$n` in place of each `:name`. The statements are not parsed.
@@ -78,7 +78,7 @@ impl<'a> StatementBuilder<'a> {
             self.parameters.len()
         });
         // `LIMIT:n` must not become the name `LIMIT$1`.
-        let space = if self.sql.ends_with(char::is_alphabetic) { " " } else { "" };
+        let space = if self.sql.ends_with(unicode::is_alphabetic) { " " } else { "" };
         self.sql.push_str(&format!("{space}${number}"));
     }
 }

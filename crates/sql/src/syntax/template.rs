@@ -7,6 +7,7 @@
 use super::Keyword as K;
 use super::lexer::{self, Token, TokenKind as T};
 use super::limits::MAX_NAME_BYTES;
+use atoll_model::unicode;
 use smol_str::SmolStr;
 use std::fmt::Write;
 use std::ops::Range;
@@ -93,7 +94,7 @@ impl Template {
             template.literals.push(Literal { range: token.range(), is_negated: first < index });
             let before = &text[copied..tokens[first].range().start];
             // `AND'x'` must not become the name `AND$1`.
-            let space = if before.ends_with(char::is_alphabetic) { " " } else { "" };
+            let space = if before.ends_with(unicode::is_alphabetic) { " " } else { "" };
             write!(template.text, "{before}{space}${}", template.constants.len()).ok()?;
             copied = token.range().end;
         }

@@ -69,7 +69,7 @@ impl ColumnCache {
         let chunk = Arc::new(load()?);
         let take = |room: i64| Some(room.saturating_sub_unsigned(chunk.memory_bytes as u64)).filter(|rest| *rest >= 0);
         if self.chunks.weighted_size() < BUDGET.available() as u64
-            && self.room.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok()
+            && self.room.try_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok()
         {
             self.chunks.insert(key, chunk.clone());
         }

@@ -79,7 +79,7 @@ pub(super) struct Extent {
 impl Footer {
     /// Returns the bytes that end the file, and the footer's checksum.
     pub(super) fn encode(&self) -> Result<(Vec<u8>, u64)> {
-        let footer = postcard::to_extend(self, Vec::new()).map_err(|error| Error::internal(error.to_string()))?;
+        let footer = postcard::to_vec(self).map_err(|error| Error::internal(error.to_string()))?;
         Ok(([footer.as_slice(), &(footer.len() as u64).to_le_bytes(), &MAGIC].concat(), xxh3_64(&footer)))
     }
 }

@@ -198,7 +198,7 @@ mod tests {
     use super::*;
     use crate::columns::BLOCK_ROWS;
     use proptest::prelude::{any, prop, proptest};
-    use rand::{RngCore as _, SeedableRng as _};
+    use rand::{Rng as _, SeedableRng as _};
 
     proptest! {
         #[test]

@@ -125,7 +125,7 @@ impl Statistics {
     }
 
     pub(super) fn encode(&self) -> Result<Vec<u8>> {
-        postcard::to_extend(self, Vec::new()).map_err(|error| Error::internal(error.to_string()))
+        postcard::to_vec(self).map_err(|error| Error::internal(error.to_string()))
     }
 
     pub(super) fn decode(bytes: &[u8]) -> Result<Self> {

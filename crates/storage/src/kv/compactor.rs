@@ -14,7 +14,7 @@ use fjall::compaction::Leveled;
 use fjall::{AbstractTree as _, AnyTree, Database, Keyspace, PersistMode};
 use lsm_tree::MemtableId;
 use lsm_tree::compaction::{CompactionStrategy, MoveDown, PullDown};
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
 use std::panic;
 use std::sync::Arc;
@@ -191,8 +191,8 @@ impl Compactor {
         choose: impl FnOnce(&Levels) -> Option<Step>,
     ) -> fjall::Result<bool> {
         let turn = self.turn(keyspace);
-        let _turn = turn.lock();
-        match choose(&Levels::of(keyspace)) {
+        let turn = turn.lock();
+        let result = match choose(&Levels::of(keyspace)) {
             None => Ok(false),
             // The engine would decline it with a warning if the other compaction uses one of its files.
             Some(Step::MergeDown(_)) if is_compacting(keyspace) => Ok(false),
@@ -203,7 +203,10 @@ impl Compactor {
                 dispatcher::with_default(&Dispatch::none(), || self.compact(keyspace, step))
             }
             Some(step) => self.compact(keyspace, step),
-        }
+        };
+        // The callers loop, and would otherwise take the next turn before a waiter has woken.
+        MutexGuard::unlock_fair(turn);
+        result
     }
 
     /// Adds `fillers` to level 0, and merges that into the top in about `pieces` files. There must be more fillers than

@@ -210,7 +210,7 @@ impl GapSet {
 mod tests {
     use super::*;
     use rand::rngs::SmallRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
     use std::collections::BTreeSet;
     use std::iter;
 

@@ -73,7 +73,8 @@ impl Inventory {
     }
 
     fn write(&self, dir: &Path) -> Result<()> {
-        let mut bytes = postcard::to_extend(self, MAGIC.to_vec()).map_err(|e| Error::internal(e.to_string()))?;
+        let mut bytes = MAGIC.to_vec();
+        postcard::to_extend(self, &mut bytes).map_err(|e| Error::internal(e.to_string()))?;
         bytes.extend(xxh3_64(&bytes).to_le_bytes());
         replace_file(&dir.join(FILE), &bytes).map(drop)
     }

@@ -156,7 +156,7 @@ impl Levels {
 mod tests {
     use super::*;
     use rand::rngs::StdRng;
-    use rand::{Rng as _, SeedableRng as _};
+    use rand::{RngExt as _, SeedableRng as _};
 
     fn levels(level_0_runs: usize, mebibytes: [u64; LEVELS]) -> Levels {
         Levels { bytes: mebibytes.map(|size| size << 20), level_0_runs }

@@ -200,7 +200,7 @@ impl RangeCache {
 
     fn reserve(&self, bytes: usize) -> bool {
         let add = |used: usize| (used + bytes <= self.capacity).then_some(used + bytes);
-        self.bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).is_ok()
+        self.bytes.try_update(Ordering::Relaxed, Ordering::Relaxed, add).is_ok()
     }
 
     fn release(&self, bytes: usize) {
@@ -404,7 +404,7 @@ mod tests {
     use crate::kv::{Store, StoreOptions, TxnOptions, View, stamped_key};
     use atoll_model::Result;
     use rand::rngs::SmallRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     /// The first byte of each key's payload.
     type Model = BTreeMap<Vec<u8>, u8>;

@@ -17,9 +17,10 @@ use super::space::{METADATA_TREE, UNDO_TREE};
 use fjall::config::{BloomConstructionPolicy, CompressionPolicy, FilterPolicy, FilterPolicyEntry, PartitioningPolicy};
 use fjall::{CompressionType, KeyspaceCreateOptions};
 use lsm_tree::coding::Encode as _;
-use lsm_tree::{AbstractTree as _, Guard as _, SeqNo, SequenceNumberCounter};
+use lsm_tree::{AbstractTree as _, Cache, Guard as _, SeqNo, SequenceNumberCounter};
 use std::collections::BTreeMap;
 use std::path::Path;
+use std::sync::Arc;
 
 /// Whether each level has partitioned indexes and filters. The last entry also applies to deeper levels.
 const PARTITIONED_LEVELS: [bool; 2] = [false, true];
@@ -65,7 +66,10 @@ pub(super) fn update_stored(lsm: &Path, site_bytes: u64) -> lsm_tree::Result<()>
         return Ok(());
     }
     let seqno = SequenceNumberCounter::default();
-    let options = lsm_tree::Config::new(path, seqno.clone(), SequenceNumberCounter::default()).open()?;
+    // The engine warns of a cache with less than 1 MB for each of its up to 256 shards. This tree fills little of it.
+    let cache = Arc::new(Cache::with_capacity_bytes(256 << 20));
+    let options =
+        lsm_tree::Config::new(path, seqno.clone(), SequenceNumberCounter::default()).use_cache(cache).open()?;
     // A key is `c`, the tree's ID and the option's name. A policy is its length, followed by its entries.
     let mut partitioning = vec![PARTITIONED_LEVELS.len() as u8];
     partitioning.extend(PARTITIONED_LEVELS.map(u8::from));

@@ -49,7 +49,7 @@ impl RecordedEnd {
     }
 
     pub(super) fn write(&self, record: &mut EndRecord, is_durable: bool) -> Result<()> {
-        let contents = postcard::to_extend(self, vec![]).expect("the record has only integers");
+        let contents = postcard::to_vec(self).expect("the record has only integers");
         if is_durable { record.write_durably(&contents) } else { record.write(&contents) }
     }
 }

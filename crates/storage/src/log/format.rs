@@ -73,8 +73,7 @@ impl Frame {
     }
 
     fn push(&mut self, record: &Record) {
-        self.0 =
-            postcard::to_extend(record, std::mem::take(&mut self.0)).expect("a record has only integers and bytes");
+        postcard::to_extend(record, &mut self.0).expect("a record has only integers and bytes");
     }
 
     /// Fills in the header, and returns the whole frame.

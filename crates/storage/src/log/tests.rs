@@ -5,7 +5,7 @@ use super::format::{FILE_HEADER_BYTES, FRAME_HEADER_BYTES, Frame, read_frame_num
 use super::*;
 use crate::log::index::LogIndex;
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -208,8 +208,7 @@ impl Builder {
     /// Makes a segment visible and durable, unless too many of its rows changed while it was written.
     fn install(&self, segment: Arc<TrackedSegment>) -> Result<()> {
         let Directory { tracker, options, counters, .. } = &*self.directory;
-        let payload =
-            postcard::to_extend(&segment.descriptor, Vec::new()).map_err(|error| Error::internal(error.to_string()))?;
+        let payload = postcard::to_vec(&segment.descriptor).map_err(|error| Error::internal(error.to_string()))?;
         if tracker.install(&segment.range, segment.upper().clone(), segment.max_changes(options), payload) {
             self.directory.insert(segment);
             counters.built.fetch_add(1, Ordering::Relaxed);

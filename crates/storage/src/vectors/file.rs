@@ -69,7 +69,7 @@ pub(super) fn load(
 }
 
 fn write_record(out: &mut impl Write, record: &impl Serialize) -> io::Result<()> {
-    let bytes = postcard::to_extend(record, Vec::<u8>::new()).map_err(|error| io::Error::other(error.to_string()))?;
+    let bytes = postcard::to_vec(record).map_err(|error| io::Error::other(error.to_string()))?;
     out.write_all(&(bytes.len() as u32).to_le_bytes())?;
     out.write_all(&crc32fast::hash(&bytes).to_le_bytes())?;
     out.write_all(&bytes)

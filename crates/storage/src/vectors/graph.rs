@@ -318,8 +318,9 @@ impl Graph {
 }
 
 fn hash(point: &Point) -> u64 {
-    let buffer = Vec::<u8>::with_capacity(2 * point.bytes());
-    xxh3_64(&postcard::to_extend(point, buffer).expect("a point consists of numbers"))
+    let mut bytes = Vec::with_capacity(2 * point.bytes());
+    postcard::to_extend(point, &mut bytes).expect("a point consists of numbers");
+    xxh3_64(&bytes)
 }
 
 thread_local! {

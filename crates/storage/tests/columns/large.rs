@@ -6,7 +6,7 @@ use atoll_storage::kv::{CopiedRange, Export, Slice};
 use atoll_storage::rows::{Change, ValueDamage, WriteContext, key_prefix, large};
 use atoll_storage::{Isolation, LockMode, LockWait, Txn, View};
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use std::collections::BTreeMap;
 use std::ops::{Bound, Range};
 use std::path::Path;

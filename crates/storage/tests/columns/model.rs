@@ -7,7 +7,7 @@ use atoll_storage::columns::Filter;
 use atoll_storage::rows::ScanPlan;
 use atoll_storage::{Isolation, StoreOptions, Txn};
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::ops::Bound;
 
 const KEYS: i64 = 300;

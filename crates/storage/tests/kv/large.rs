@@ -6,7 +6,7 @@ use atoll_model::{CommitTime, ErrorKind, Result};
 use atoll_storage::kv::Timing;
 use atoll_storage::{LockMode, LockWait, Space, StoppedStore, Store, StoreOptions, Txn, TxnOptions, View};
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::path::Path;
@@ -203,7 +203,7 @@ impl Probe for Crash {
     fn reach(&self, _: &'static str) {}
 
     fn delay(&self, point: &'static str) -> Option<Duration> {
-        if STEPS_LEFT.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |steps| steps.checked_sub(1)) == Ok(1) {
+        if STEPS_LEFT.try_update(Ordering::SeqCst, Ordering::SeqCst, |steps| steps.checked_sub(1)) == Ok(1) {
             println!("\ncrashed at {point}");
             process::exit(CRASH_CODE);
         }

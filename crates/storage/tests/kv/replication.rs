@@ -4,7 +4,7 @@ use super::{TestResult, WAIT, full_scan_plan, open, options, read_number, write_
 use atoll_model::{ErrorKind, Result};
 use atoll_storage::{Isolation, LockMode, LockWait, Space, Store, StoreOptions, Txn, TxnOptions};
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use std::sync::Arc;
 
 const PIECE_BYTES: usize = 4096;

@@ -5,7 +5,7 @@ use atoll_model::{CommitTime, ErrorKind, Result};
 use atoll_storage::kv::{CopiedRange, Timing};
 use atoll_storage::{Isolation, Space, Store, StoreOptions, Txn, View};
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use std::collections::BTreeMap;
 use std::ops::{Bound, RangeBounds as _};
 use std::path::Path;

@@ -446,10 +446,20 @@ impl Server for Atoll {
 pub fn atoll_command() -> io::Result<Command> {
     let program = match std::env::var_os("ATOLL_TEST_BIN") {
         Some(program) => PathBuf::from(program),
-        // The test executable is `target/PROFILE/deps/TEST`, and the binary is in `target/PROFILE`.
-        None => std::env::current_exe()?.ancestors().nth(2).map(|d| d.join("atoll")).unwrap_or_default(),
+        None => profile_directory()?.join("atoll"),
     };
     command_of(program)
+}
+
+/// Returns `target/PROFILE`, in whose folder `build` Cargo keeps the running test program.
+///
+/// # Errors
+/// If the program is elsewhere.
+pub fn profile_directory() -> io::Result<PathBuf> {
+    let program = std::env::current_exe()?;
+    let build = program.ancestors().find(|directory| directory.ends_with("build"));
+    let profile = build.and_then(|build| build.parent()).map(PathBuf::from);
+    profile.ok_or_else(|| io::Error::other(format!("{} is not in a target directory", program.display())))
 }
 
 /// Like [`atoll_command`], for another build of the binary.

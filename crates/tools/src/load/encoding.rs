@@ -27,7 +27,7 @@ pub fn parse_label(label: &str) -> Result<&'static Encoding, String> {
 /// character. Read in any other encoding, such a line would have NUL as every second character.
 pub fn detect(head: &[u8]) -> Option<&'static Encoding> {
     let is_latin = |unit: fn([u8; 2]) -> u16| {
-        let units = head.chunks_exact(2).map(|pair| unit([pair[0], pair[1]]));
+        let units = head.as_chunks().0.iter().copied().map(unit);
         head.len() >= 4 && units.take_while(|u| !matches!(u, 10 | 13)).all(|u| (1..0x100).contains(&u))
     };
     match Encoding::for_bom(head) {

@@ -25,7 +25,7 @@ impl TableColumn {
 }
 
 /// The delimiters that can be detected.
-const DELIMITERS: [u8; 4] = [b',', b';', b'\t', b'|'];
+const DELIMITERS: [u8; 4] = *b",;\t|";
 
 /// Number of lines searched for a header, to suggest `--skip-lines`.
 const HEADER_SEARCH_LINES: usize = 50;

@@ -3,6 +3,7 @@
 mod discovery;
 mod key_cache;
 mod keys;
+mod signatures;
 mod token;
 
 use std::sync::Arc;

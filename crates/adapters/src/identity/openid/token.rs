@@ -16,6 +16,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
 use super::keys::{KeySet, Signer};
+use super::signatures::verified_claims;
 
 const MAX_TOKEN_BYTES: usize = 64 << 10;
 /// How far the provider's clock may be ahead. A client presents its token right after it was issued.
@@ -91,8 +92,8 @@ impl<'a> UnverifiedToken<'a> {
         // The library would read the system's clock, and ignore a time that is not a number.
         validation.validate_exp = false;
         for key in keys.matching(&self.signer) {
-            match jsonwebtoken::decode::<Claims>(self.text, key, &validation).map_err(|error| error.into_kind()) {
-                Ok(token) => return Ok(token.claims),
+            match verified_claims(self.text, key, &validation).map_err(|error| error.into_kind()) {
+                Ok(claims) => return Ok(claims),
                 Err(ErrorKind::InvalidSignature) => {}
                 Err(ErrorKind::InvalidAudience | ErrorKind::MissingRequiredClaim(_)) => {
                     return Err(rejected("is for another audience"));
@@ -143,9 +144,10 @@ fn rejected(reason: &str) -> Denial {
 
 #[cfg(test)]
 mod tests {
-    use jsonwebtoken::EncodingKey;
     use proptest::prelude::*;
     use proptest::test_runner::RngSeed;
+    use ring::rand::SystemRandom;
+    use ring::signature::{Ed25519KeyPair, KeyPair as _};
     use serde_json::json;
 
     use super::*;
@@ -154,21 +156,22 @@ mod tests {
 
     /// An issuer with one Ed25519 key.
     struct Provider {
-        key: EncodingKey,
+        key: Ed25519KeyPair,
         keys: KeySet,
         options: OAuthOptions,
     }
 
     impl Provider {
         fn new() -> Provider {
-            let pair = rcgen::KeyPair::generate_for(&rcgen::PKCS_ED25519).expect("a key can be generated");
-            let x = BASE64.encode(pair.public_key_raw());
+            let encoded = Ed25519KeyPair::generate_pkcs8(&SystemRandom::new()).expect("a key can be generated");
+            let key = Ed25519KeyPair::from_pkcs8(encoded.as_ref()).expect("the key is valid");
+            let x = BASE64.encode(key.public_key());
             let keys = json!({"keys": [{"kty": "OKP", "crv": "Ed25519", "kid": "k", "x": x}]}).to_string();
             let options =
                 [("issuer", "https://a"), ("audience", "db"), ("user_claim", "email"), ("groups_claim", "realm.roles")];
             let options = options.map(|(name, value)| (name.to_owned(), value.to_owned()));
             Provider {
-                key: EncodingKey::from_ed_der(&pair.serialize_der()),
+                key,
                 keys: KeySet::parse(keys.as_bytes()).expect("the key set is valid"),
                 options: OAuthOptions::parse(&options).expect("the options are valid"),
             }
@@ -185,8 +188,8 @@ mod tests {
             let header = encode(json!({"alg": "EdDSA", "kid": "k", "typ": "at+jwt"}), header);
             let claims = encode(json!({"iss": "https://a", "aud": "db", "exp": 1001, "email": "ann@a"}), claims);
             let message = format!("{header}.{claims}");
-            let signature = jsonwebtoken::crypto::sign(message.as_bytes(), &self.key, Algorithm::EdDSA);
-            format!("{message}.{}", signature.expect("the key can sign"))
+            let signature = BASE64.encode(self.key.sign(message.as_bytes()));
+            format!("{message}.{signature}")
         }
 
         fn verify(&self, token: &str) -> Result<Identity, Denial> {

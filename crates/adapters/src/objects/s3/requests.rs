@@ -1,8 +1,8 @@
 //! Uploads and deletions, which are signed and retried here because the library's requests do not suit all stores.
 //!
-//! A bucket with Object Lock requires a checksum on each upload. The library only offers `x-amz-checksum-sha256`, which
-//! many stores reject, so uploads have the older `Content-MD5`. The library deletes with `DeleteObjects`, which some
-//! stores do not implement.
+//! A bucket with Object Lock requires a checksum on each upload. The library only offers `x-amz-checksum-*`, which many
+//! stores reject, so uploads have the older `Content-MD5`. By default the library deletes with `DeleteObjects`, which
+//! some stores do not implement.
 
 use super::failure::S3Failure;
 use super::{MAX_RETRIES, S3};
@@ -99,7 +99,8 @@ impl S3 {
             request = request.header("content-md5", checksum);
         }
         let mut request = request.body(HttpRequestBody::from(body)).map_err(|e| S3Failure::from_error(&e))?;
-        AwsAuthorizer::new(&credential, "s3", &self.options.region).authorize(&mut request, None);
+        let authorizer = AwsAuthorizer::new(&credential, "s3", &self.options.region);
+        authorizer.try_authorize(&mut request, None).map_err(|e| S3Failure::from_error(&e))?;
         self.transport.call(request).await.map_err(|e| S3Failure::from_error(&e))
     }
 }

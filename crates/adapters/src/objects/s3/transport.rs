@@ -44,7 +44,7 @@ impl Transport {
     /// authorities.
     pub(super) fn new(root_certificates: Option<&str>, timeout: Duration) -> Result<Transport, String> {
         let client = reqwest::Client::builder()
-            .use_preconfigured_tls(tls_config(root_certificates)?)
+            .tls_backend_preconfigured(tls_config(root_certificates)?)
             .no_proxy()
             .redirect(reqwest::redirect::Policy::none())
             .pool_max_idle_per_host(MAX_IDLE_CONNECTIONS)

@@ -121,7 +121,7 @@ impl Layout {
         match self.ty(position) {
             // Without the cast, the server would compare a decimal and a string as floating-point numbers.
             SqlType::Numeric(limits) => {
-                let (precision, scale) = limits.map_or((38, atoll_model::UNCONSTRAINED_SCALE), |(p, s)| (p, s));
+                let (precision, scale) = limits.unwrap_or((38, atoll_model::UNCONSTRAINED_SCALE));
                 format!("CAST(? AS DECIMAL({precision},{scale}))")
             }
             ty if self.adopted && is_exact_numeric(ty) => {

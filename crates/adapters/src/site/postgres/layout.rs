@@ -47,7 +47,7 @@ impl ReadBackPredictor {
     /// Returns true if the next write should return the new row, and counts that write.
     pub(super) fn is_likely(&self) -> bool {
         let decrement = |remaining: u32| remaining.checked_sub(1);
-        self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, decrement).is_ok()
+        self.0.try_update(Ordering::Relaxed, Ordering::Relaxed, decrement).is_ok()
     }
 
     pub(super) fn record_read_back(&self) {

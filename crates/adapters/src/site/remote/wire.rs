@@ -417,9 +417,8 @@ pub(super) struct Greeting {
 
 /// Appends an encoded value.
 pub(super) fn write(value: &impl Serialize, out: &mut Vec<u8>) -> Result<()> {
-    *out = postcard::to_extend(value, std::mem::take(out))
-        .map_err(|e| Error::internal(format!("could not encode message for another node: {e}")))?;
-    Ok(())
+    postcard::to_extend(value, out)
+        .map_err(|e| Error::internal(format!("could not encode message for another node: {e}")))
 }
 
 /// Decodes a value and advances `bytes` past it.

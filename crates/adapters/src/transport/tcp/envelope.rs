@@ -58,7 +58,7 @@ impl Codec {
                 compress_if_smaller(message)
             }
             Envelope::Message(message) => (MESSAGE, message),
-            Envelope::Error(error) => match postcard::to_extend(&error, Vec::<u8>::new()) {
+            Envelope::Error(error) => match postcard::to_vec(&error) {
                 Ok(encoded) if encoded.len() <= MAX_RELAYED_BYTES => (ERROR, Bytes::from(encoded)),
                 // The receiver cannot decode this, and so treats the outcome as unknown.
                 _ => (ERROR, Bytes::new()),

@@ -14,6 +14,7 @@ pub const KEY: &[u8] = include_bytes!("key.pem");
 pub async fn connect_tls(stream: TcpStream, protocol: Option<&[u8]>) -> std::io::Result<TlsStream<TcpStream>> {
     let mut roots = rustls::RootCertStore::empty();
     roots.add(CertificateDer::from_pem_slice(CERTIFICATE).unwrap()).unwrap();
+    #[expect(deprecated, reason = "the server uses ring too")]
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let mut config = rustls::ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()

@@ -438,8 +438,10 @@ pub(crate) fn encode(epoch: u64, message: &impl Serialize) -> Result<Bytes> {
 }
 
 fn encode_with_version(version: u8, epoch: u64, message: &impl Serialize) -> Result<Bytes> {
-    let bytes = postcard::to_extend(&(epoch, message), vec![version]);
-    Ok(bytes.map_err(|error| Error::internal(format!("could not encode message: {error}")))?.into())
+    let mut bytes = vec![version];
+    postcard::to_extend(&(epoch, message), &mut bytes)
+        .map_err(|error| Error::internal(format!("could not encode message: {error}")))?;
+    Ok(bytes.into())
 }
 
 /// Decodes a message of the term `epoch`.

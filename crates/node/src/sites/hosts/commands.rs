@@ -41,7 +41,7 @@ pub(super) async fn run<T: DeserializeOwned>(hosts: &Arc<GroupHosts>, id: SiteId
 }
 
 fn encode(result: &impl Serialize) -> Result<Vec<u8>> {
-    postcard::to_extend(result, vec![]).map_err(|error| Error::internal(format!("could not encode a result: {error}")))
+    postcard::to_vec(result).map_err(|error| Error::internal(format!("could not encode a result: {error}")))
 }
 
 fn is_query(command: &GroupCommand) -> bool {

@@ -58,7 +58,7 @@ pub(super) enum TransferOpenRequest {
 pub(super) type FirstResponse = Option<(TransferHeader, TransferChunk)>;
 
 pub(super) fn encode(message: &impl Serialize) -> Result<Bytes> {
-    postcard::to_extend(message, Vec::new()).map(Bytes::from).map_err(|error| Error::internal(error.to_string()))
+    postcard::to_vec(message).map(Bytes::from).map_err(|error| Error::internal(error.to_string()))
 }
 
 pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T> {

@@ -63,7 +63,7 @@ impl Capture<'_> {
         let mut logs_deletes = has_changefeed(table);
         let inserted = target.filter(|target| has_changefeed(target));
         if self.node.role.all_nodes_run(Release::V0_6) {
-            let itemized = Some(table).filter(|_| logs_deletes).into_iter().chain(inserted);
+            let itemized = logs_deletes.then_some(table).into_iter().chain(inserted);
             let removal = Removal {
                 bounds: table.partition_bounds(partition),
                 target: target.map(|target| target.id),

@@ -18,7 +18,7 @@ use atoll_ports::transport::{RpcHandlers, Service};
 use atoll_storage::{Store, StoreOptions, TxnOptions};
 use futures::TryStreamExt as _;
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use std::ops::Bound;
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -16,7 +16,7 @@ use atoll_protocol::leaderless::{AllocationStatus, GcTracker, PeerReplica, SyncA
 use atoll_storage::{Store, StoreOptions};
 use futures::TryStreamExt as _;
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 

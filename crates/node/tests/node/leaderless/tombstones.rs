@@ -131,8 +131,7 @@ async fn insert_wins_over_purged_deletion_with_future_timestamp() -> Result<()> 
         None,
     )?;
     // A deletion has no row, so its stored form is only the encoded version.
-    skewed_transfer.1.items[0].state =
-        postcard::to_extend(&deletion, vec![]).map_err(|e| Error::internal(e.to_string()))?;
+    skewed_transfer.1.items[0].state = postcard::to_vec(&deletion).map_err(|e| Error::internal(e.to_string()))?;
     for replica in [local, remote] {
         pair.merge(replica, skewed_transfer.clone()).await?;
     }

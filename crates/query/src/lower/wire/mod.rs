@@ -43,7 +43,7 @@ impl FunctionCodec for LoweredFunctions {
             }
             None => WireFunction::Primitive(function.inner().downcast_ref::<Primitive>()?.clone()),
         };
-        postcard::to_extend(&encoded, Vec::<u8>::new()).ok()
+        postcard::to_vec(&encoded).ok()
     }
 
     fn decode(&self, bytes: &[u8], interrupt: &Interrupt) -> Result<ScalarUDF> {

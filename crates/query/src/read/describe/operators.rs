@@ -20,7 +20,8 @@ use datafusion_common::{JoinSide, JoinType, NullEquality};
 use datafusion_expr::{LogicalPlan, Operator};
 use datafusion_physical_expr::expressions::{BinaryExpr, Column, InListExpr, Literal};
 use datafusion_physical_expr::{PhysicalExprRef, split_conjunction};
-use datafusion_physical_plan::aggregates::{AggregateExec, AggregateMode};
+use datafusion_physical_plan::ExecutionPlan;
+use datafusion_physical_plan::aggregates::{AggregateExec, AggregateMode, GroupClusteringMode};
 use datafusion_physical_plan::empty::EmptyExec;
 use datafusion_physical_plan::filter::FilterExec;
 use datafusion_physical_plan::joins::utils::{ColumnIndex, JoinFilter, build_join_schema};
@@ -31,7 +32,6 @@ use datafusion_physical_plan::projection::ProjectionExec;
 use datafusion_physical_plan::sorts::sort::SortExec;
 use datafusion_physical_plan::sorts::sort_preserving_merge::SortPreservingMergeExec;
 use datafusion_physical_plan::streaming::StreamingTableExec;
-use datafusion_physical_plan::{ExecutionPlan, InputOrderMode};
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
@@ -271,9 +271,9 @@ impl Translator<'_> {
             columns = input.columns;
         }
         let mut node = counted(self.tree.above(Kind::Aggregate, vec![input.node]), plan);
-        let strategy = match aggregate.input_order_mode() {
+        let strategy = match aggregate.group_clustering_mode() {
             _ if keys.is_empty() => "Plain",
-            InputOrderMode::Sorted => "Sorted",
+            GroupClusteringMode::Full => "Sorted",
             _ => "Hashed",
         };
         node.set(Property::Strategy, strategy);

@@ -100,7 +100,7 @@ fn parse_short(bytes: &[u8], start: usize, end: usize) -> Option<SmallNumeric> {
     let word = (words::load(bytes, start) ^ (EACH_BYTE * u64::from(b'0'))) << (64 - 8 * length);
     // Of the valid characters, only the point has its fifth bit set. The digits before it move into its place.
     let marks = (word >> 4) & EACH_BYTE;
-    let point = marks & marks.wrapping_neg();
+    let point = marks.isolate_lowest_one();
     let word = word ^ point.wrapping_mul(POINT);
     let before = point.saturating_sub(1);
     let invalid_bits = (word.wrapping_add(EACH_BYTE * (0x80 - 10)) | word) & (EACH_BYTE * 0x80);

@@ -19,8 +19,7 @@ use datafusion_common::Result;
 use datafusion_expr::{EmitTo, GroupsAccumulator};
 use datafusion_physical_expr::aggregate::AggregateFunctionExpr;
 use datafusion_physical_expr::{GroupsAccumulatorAdapter, PhysicalExprRef};
-use datafusion_physical_plan::InputOrderMode;
-use datafusion_physical_plan::aggregates::{AggregateExec, AggregateMode, aggregate_expressions};
+use datafusion_physical_plan::aggregates::{AggregateExec, AggregateMode, GroupClusteringMode, aggregate_expressions};
 use futures::TryStreamExt;
 use std::sync::Arc;
 
@@ -52,6 +51,10 @@ fn reads_states(planned: &AggregateExec) -> bool {
 
 /// Lets the arguments of the calls use faster kernels.
 pub(super) fn with_fast_arguments(planned: &AggregateExec) -> Result<AggregateExec> {
+    // With new calls, an aggregate would keep all groups instead of the top ones.
+    if planned.limit_options().is_some() {
+        return Ok(planned.clone());
+    }
     let mut calls = planned.aggr_expr().to_vec();
     let schema = planned.input().schema();
     for call in calls.iter_mut().filter(|call| !reads_states(planned) && call.order_bys().is_empty()) {
@@ -90,10 +93,10 @@ impl Aggregate {
     pub fn of(planned: &AggregateExec) -> Result<Option<Aggregate>> {
         let keys = planned.group_expr();
         let calls = planned.aggr_expr();
-        let order = planned.input_order_mode();
+        let clustering = planned.group_clustering_mode();
         let is_partial = *planned.mode() == AggregateMode::Partial;
-        let is_sorted = is_partial && *order == InputOrderMode::Sorted;
-        let is_supported = (is_sorted || *order == InputOrderMode::Linear)
+        let is_sorted = is_partial && *clustering == GroupClusteringMode::Full;
+        let is_supported = (is_sorted || *clustering == GroupClusteringMode::None)
             && *planned.mode() != AggregateMode::PartialReduce
             && !keys.is_empty()
             && planned.limit_options().is_none()

@@ -6,8 +6,8 @@ use arrow::array::{Array, ArrayRef, RecordBatch, RecordBatchOptions, UInt32Array
 use arrow::compute::take_arrays;
 use arrow::datatypes::{Field, Schema, SchemaRef};
 use datafusion_common::Result;
+use datafusion_common::float_semantics::normalize_floats;
 use datafusion_common::hash_utils::{RandomState, create_hashes};
-use datafusion_common::utils::normalize_float_zero;
 use datafusion_physical_expr::PhysicalExprRef;
 use datafusion_physical_expr::expressions::Column;
 use futures::stream::BoxStream;
@@ -40,7 +40,7 @@ pub(super) fn evaluate(exprs: &[PhysicalExprRef], batch: &RecordBatch) -> Result
 
 /// Evaluates expressions to values that are equal exactly if their bits are.
 pub(in crate::read) fn keys(exprs: &[PhysicalExprRef], batch: &RecordBatch) -> Result<Vec<ArrayRef>> {
-    Ok(evaluate(exprs, batch)?.iter().map(normalize_float_zero).collect())
+    Ok(evaluate(exprs, batch)?.iter().map(normalize_floats).collect())
 }
 
 /// Hashes each row. DataFusion partitions rows with the seed 0.

@@ -13,7 +13,7 @@ use arrow::datatypes::SchemaRef;
 use datafusion_common::Result;
 use datafusion_expr::EmitTo;
 use datafusion_physical_plan::aggregates::group_values::{GroupValues, new_group_values};
-use datafusion_physical_plan::aggregates::order::GroupOrdering;
+use datafusion_physical_plan::aggregates::order::GroupClustering;
 use std::ops::Range;
 
 const CACHE_BITS: u32 = 12;
@@ -40,7 +40,7 @@ impl Groups {
         Ok(Groups {
             shapes: vec![(0, false); keys.fields().len()],
             has_short_keys: keys.fields().len() <= MAX_CACHED_COLUMNS,
-            table: new_group_values(keys, &GroupOrdering::None)?,
+            table: new_group_values(keys, &GroupClustering::None)?,
             cached_groups: Vec::new(),
             cached_words: Vec::new(),
         })

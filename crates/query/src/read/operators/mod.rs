@@ -23,10 +23,10 @@ pub(super) use pool::{QueryPool, RolePool, spill_threshold};
 
 use aggregate::Aggregate;
 use datafusion_common::Result;
-use datafusion_physical_plan::aggregates::AggregateExec;
+use datafusion_physical_plan::aggregates::{AggregateExec, GroupClusteringMode};
 use datafusion_physical_plan::filter::FilterExec;
 use datafusion_physical_plan::projection::ProjectionExec;
-use datafusion_physical_plan::{InputOrderMode, replace_children_if_necessary};
+use datafusion_physical_plan::replace_children_if_necessary;
 use exec::{Operator, OperatorExec, Plan};
 use join::Join;
 use map::Map;
@@ -56,7 +56,7 @@ fn replace(mut plan: Plan, needs_order: bool) -> Result<Plan> {
         Some(Arc::new(sort))
     } else if let Some(planned) = plan.downcast_ref::<AggregateExec>() {
         let has_ordered_call = planned.aggr_expr().iter().any(|call| !call.order_bys().is_empty());
-        input_orders = vec![has_ordered_call || *planned.input_order_mode() != InputOrderMode::Linear];
+        input_orders = vec![has_ordered_call || *planned.group_clustering_mode() != GroupClusteringMode::None];
         let planned = aggregate::with_fast_arguments(planned)?;
         let aggregate = Aggregate::of(&planned)?;
         plan = Arc::new(planned);

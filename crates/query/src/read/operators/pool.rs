@@ -94,7 +94,7 @@ impl MemoryPool for QueryPool {
         let grant =
             |used: usize| may_grow(reservation, bytes, used, self.limit, BUDGET.available()).then_some(used + bytes);
         self.used
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, grant)
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, grant)
             .map_err(|_| exhausted(reservation, reservation.size() + bytes))?;
         BUDGET.add(bytes);
         self.gauge.increment(bytes as f64);

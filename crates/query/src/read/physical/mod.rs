@@ -15,8 +15,8 @@ use datafusion_common::config::ConfigOptions;
 use datafusion_common::{Result, internal_err};
 use datafusion_expr::LogicalPlan;
 use datafusion_physical_optimizer::PhysicalOptimizerRule;
+use datafusion_physical_optimizer::sanity_checker::check_plan_tree_sanity;
 use datafusion_physical_plan::ExecutionPlan;
-use datafusion_physical_plan::execution_plan::InvariantLevel;
 use std::sync::{Arc, LazyLock};
 
 type Rules = Vec<Arc<dyn PhysicalOptimizerRule + Send + Sync>>;
@@ -39,7 +39,9 @@ pub(super) fn plan(
             return internal_err!("rule {} changed the columns of a plan", rule.name());
         }
     }
-    check_executable(&plan)?;
+    // No rule checks that each operator gets the order and the partitioning that it requires. Without them it would
+    // return wrong rows, and callers rely on this error to try another plan.
+    check_plan_tree_sanity(&plan, &options.optimizer)?;
     Ok(plan)
 }
 
@@ -47,13 +49,4 @@ pub(super) fn plan(
 fn keeps_columns(before: &Schema, after: &Schema) -> bool {
     let mut pairs = before.fields().iter().zip(after.fields());
     before.contains(after) && pairs.all(|(before, after)| before.metadata() == after.metadata())
-}
-
-fn check_executable(plan: &Arc<dyn ExecutionPlan>) -> Result<()> {
-    let mut pending = vec![plan];
-    while let Some(operator) = pending.pop() {
-        operator.check_invariants(InvariantLevel::Executable)?;
-        pending.extend(operator.children());
-    }
-    Ok(())
 }

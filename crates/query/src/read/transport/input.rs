@@ -52,7 +52,8 @@ impl StageInput {
             projected_schema: schema,
             filters: Vec::new(),
             fetch: None,
-            statistics_requests: BTreeSet::new(),
+            skip: None,
+            statistics_requests: Box::default(),
         }))
     }
 

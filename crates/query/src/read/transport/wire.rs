@@ -76,7 +76,7 @@ pub(in crate::read) struct TaskProfile {
 }
 
 pub(in crate::read) fn encode(message: &impl Serialize) -> Result<Bytes> {
-    postcard::to_extend(message, Vec::<u8>::new()).map(Bytes::from).map_err(invalid)
+    postcard::to_vec(message).map(Bytes::from).map_err(invalid)
 }
 
 pub(in crate::read) fn decode<T: DeserializeOwned>(message: &[u8]) -> Result<T> {

@@ -23,7 +23,6 @@ use atoll_ports::cluster::{Cluster, Transaction};
 use atoll_sql::algebra::{Action, Expr, Modify, Relation};
 use atoll_sql::planner::{Executors, Target};
 use atoll_sql::types::Datum;
-use std::convert::Infallible;
 use std::sync::Arc;
 
 /// The number of bytes that the batch executor reads in the time that it saves on one row.
@@ -360,7 +359,7 @@ pub(crate) struct FixedOrigin<'a, Lookup, Destination> {
 }
 
 /// Returns the origin of routines, guests and commands, whose statements run on this node without the result cache.
-pub(crate) fn local(cx: &RunContext) -> FixedOrigin<'_, Infallible, Infallible> {
+pub(crate) fn local(cx: &RunContext) -> FixedOrigin<'_, !, !> {
     FixedOrigin { cx, lookup: None, destination: None }
 }
 

@@ -6,7 +6,7 @@ use crate::access::check_reads_setting;
 use crate::names::{PG_TEMP, SearchPath};
 use crate::system::settings;
 use crate::uuids;
-use atoll_model::{Error, ErrorKind, Result, SchemaId};
+use atoll_model::{Error, ErrorKind, Result, SchemaId, unicode};
 use atoll_sql::catalog::TypeId;
 use atoll_sql::types::{Array, Datum, Inet, TimestampTz, Uuid};
 use std::net::SocketAddr;
@@ -97,7 +97,7 @@ fn notify(cx: &CallContext<'_>, call: &Call<'_>) -> Result<Datum> {
 }
 
 fn current_setting(cx: &CallContext<'_>, call: &Call<'_>) -> Result<Datum> {
-    let name = call.argument::<&str>(0)?.to_lowercase();
+    let name = unicode::to_lowercase(call.argument::<&str>(0)?);
     check_reads_setting(cx.catalog, &cx.identity.current_user, &name)?;
     match cx.session.setting(&name) {
         None if !call.flag(1) => {
@@ -111,5 +111,5 @@ fn set_config(cx: &CallContext<'_>, call: &Call<'_>) -> Result<Datum> {
     let Some(name) = call.argument::<Option<&str>>(0)? else {
         return Err(Error::new(ErrorKind::NullValueNotAllowed, "SET requires parameter name"));
     };
-    cx.session.set_setting(&name.to_lowercase(), call.argument(1)?, call.flag(2)).map(Datum::from)
+    cx.session.set_setting(&unicode::to_lowercase(name), call.argument(1)?, call.flag(2)).map(Datum::from)
 }

@@ -2,7 +2,6 @@
 //!
 //! Invariant: a node stops for a reset only if the cluster has just found that it could do without the node.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -111,11 +110,11 @@ impl Healer {
     }
 
     /// Deletes the old store and closes the record of this node's reset, once it is rebuilt.
-    async fn finish_reset(&self) -> Infallible {
+    async fn finish_reset(&self) -> ! {
         loop {
             ticks::pause(POLL_INTERVAL).await;
             match self.try_to_finish_reset().await {
-                Ok(true) => return std::future::pending().await,
+                Ok(true) => std::future::pending().await,
                 Ok(false) => {}
                 Err(error) => tracing::debug!(%error, "could not finish the reset of this node yet"),
             }

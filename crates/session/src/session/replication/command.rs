@@ -1,6 +1,6 @@
 //! The syntax of replication commands, which is not SQL.
 
-use atoll_model::{Error, ErrorKind, Result};
+use atoll_model::{Error, ErrorKind, Result, unicode};
 use atoll_ports::replication::PluginOption;
 use atoll_ports::slots::Lsn;
 
@@ -111,7 +111,7 @@ impl<'a> Input<'a> {
 
     fn word(&mut self) -> Option<&'a str> {
         let text = self.0.trim_start();
-        let length = text.find(|c: char| !c.is_alphanumeric() && c != '_' && c != '$').unwrap_or(text.len());
+        let length = text.find(|c: char| !unicode::is_alphanumeric(c) && c != '_' && c != '$').unwrap_or(text.len());
         let (word, rest) = text.split_at(length);
         self.0 = rest;
         (!word.is_empty()).then_some(word)

@@ -4,14 +4,14 @@
 
 use crate::bind::scope::Item;
 use crate::syntax::quote_literal;
-use atoll_model::{Cause, Error};
+use atoll_model::{Cause, Error, unicode};
 
 /// Adds a hint with the column of `items` whose name is closest to `name`, if one is close enough.
 pub(super) fn with_similar_column<'a>(error: Error, name: &str, items: impl Iterator<Item = &'a Item>) -> Error {
-    let name = name.to_lowercase();
+    let name = unicode::to_lowercase(name);
     let columns = items.flat_map(|item| item.columns.iter().map(move |(column, _)| (&item.name, column)));
     let closest = columns
-        .map(|(table, column)| (edit_distance(&name, &column.to_lowercase()), table, column))
+        .map(|(table, column)| (edit_distance(&name, &unicode::to_lowercase(column)), table, column))
         .filter(|(distance, _, column)| *distance <= column.len().max(name.len()) / 2)
         .min_by_key(|(distance, ..)| *distance);
     let Some((_, table, column)) = closest else { return error };

@@ -2,6 +2,7 @@
 //!
 //! Invariant: case mapping turns one character into one character and ignores its context.
 
+use atoll_model::unicode;
 use unicode_normalization::char::is_public_assigned;
 
 /// The rules for characters outside ASCII.
@@ -48,8 +49,7 @@ impl Locale {
         if c.is_ascii() || self == Locale::Ascii {
             return c.to_ascii_lowercase();
         }
-        // Only U+0130 maps to several characters, and the first is its simple mapping.
-        c.to_lowercase().next().unwrap_or(c)
+        unicode::lowercase_char(c)
     }
 
     /// Returns the uppercase form of a character.
@@ -62,10 +62,7 @@ impl Locale {
         match c {
             '\u{1F80}'..='\u{1F87}' | '\u{1F90}'..='\u{1F97}' | '\u{1FA0}'..='\u{1FA7}' => shifted(8),
             '\u{1FB3}' | '\u{1FC3}' | '\u{1FF3}' => shifted(9),
-            _ => {
-                let mut mapping = c.to_uppercase();
-                if mapping.len() == 1 { mapping.next().unwrap_or(c) } else { c }
-            }
+            _ => unicode::uppercase_char(c),
         }
     }
 
@@ -81,11 +78,11 @@ impl Locale {
             Class::Alnum => c.is_ascii_digit() || is_alpha(c),
             Class::Alpha => is_alpha(c),
             Class::Graph => is_printable(c) && !is_space(c),
-            Class::Lower => c.is_lowercase() || self.upper(c) != c,
+            Class::Lower => unicode::is_lowercase(c) || self.upper(c) != c,
             Class::Print => is_printable(c),
             Class::Punct => self.is(Class::Graph, c) && !self.is(Class::Alnum, c),
             Class::Space => is_space(c),
-            Class::Upper => c.is_uppercase() || self.lower(c) != c,
+            Class::Upper => unicode::is_uppercase(c) || self.lower(c) != c,
             Class::Word => c == '_' || self.is(Class::Alnum, c),
         }
     }
@@ -95,7 +92,7 @@ impl Locale {
 fn is_alpha(c: char) -> bool {
     let code = u32::from(c);
     let preceding = || &DIGIT_ZEROS[..DIGIT_ZEROS.partition_point(|&zero| zero <= code)];
-    c.is_alphabetic() || (!c.is_ascii() && preceding().last().is_some_and(|&zero| code - zero < 10))
+    unicode::is_alphabetic(c) || (!c.is_ascii() && preceding().last().is_some_and(|&zero| code - zero < 10))
 }
 
 /// The no-break spaces and U+0085 (next line) are not spaces.

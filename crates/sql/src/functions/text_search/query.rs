@@ -10,7 +10,7 @@ use crate::functions::{Call, Environment};
 use crate::stack::grow;
 use crate::types::extended::tsquery::{Connective, NodeBudget, OPERATORS, Operand};
 use crate::types::{Datum, TsQuery};
-use atoll_model::Result;
+use atoll_model::{Result, unicode};
 use std::collections::HashSet;
 
 const FOLLOWED_BY: Connective = Connective::Phrase(1);
@@ -110,7 +110,7 @@ fn web_search(call: &Call<'_>) -> Result<TsQuery> {
 /// Skips the word `or`, if an operand can follow it.
 fn after_or(text: &str) -> Option<&str> {
     let (word, rest) = text.split_at_checked(2)?;
-    let operand = rest.strip_prefix(|c: char| !c.is_alphanumeric() && !matches!(c, '-' | '_'))?;
+    let operand = rest.strip_prefix(|c: char| !unicode::is_alphanumeric(c) && !matches!(c, '-' | '_'))?;
     (word.eq_ignore_ascii_case("or") && !operand.trim_start().is_empty()).then_some(rest)
 }
 

@@ -1,10 +1,10 @@
 //! Helpers that the input functions of the extended types share.
 
-use atoll_model::{Error, ErrorKind};
+use atoll_model::{Error, ErrorKind, unicode};
 
 /// Returns the characters of `lower(text)`.
 pub(crate) fn lowercase(text: &str) -> impl Iterator<Item = char> {
-    text.chars().map(|c| c.to_lowercase().next().unwrap_or(c))
+    text.chars().map(unicode::lowercase_char)
 }
 
 pub(super) fn invalid_text(type_name: &str, text: &str) -> Error {

@@ -5,7 +5,7 @@
 use super::input::lowercase;
 use super::scanner::Scanner;
 use crate::stack::{Child, grow};
-use atoll_model::{Error, ErrorKind, Result};
+use atoll_model::{Error, ErrorKind, Result, unicode};
 
 const MAX_LABEL_CHARACTERS: usize = 255;
 const MAX_PARTS: usize = u16::MAX as usize;
@@ -238,7 +238,7 @@ impl<'a> Parser<'a> {
 
     fn label(&mut self) -> Result<&'a str> {
         self.count_part()?;
-        let label = self.scanner.take_while(|c| c.is_alphanumeric() || c == '_');
+        let label = self.scanner.take_while(|c| unicode::is_alphanumeric(c) || c == '_');
         match label.chars().count() {
             0 => Err(self.error()),
             1..=MAX_LABEL_CHARACTERS => Ok(label),

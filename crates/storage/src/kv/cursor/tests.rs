@@ -4,7 +4,7 @@ use crate::kv::tree_version::Source;
 use crate::kv::{KeySpan, Scan, Space, Store, StoreOptions, TxnOptions, View};
 use fjall::{AbstractTree as _, Slice};
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::collections::BTreeMap;
 use std::ops::{Bound, Range};
 use std::sync::Arc;

@@ -10,9 +10,9 @@ use atoll_model::{Error, ErrorKind};
 use fjall::{AbstractTree as _, Database, KeyspaceCreateOptions, PersistMode};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
-use rand::{Rng as _, RngCore as _, SeedableRng as _};
+use rand::{Rng as _, RngExt as _, SeedableRng as _};
 use std::collections::BTreeMap;
-use std::ops::{Bound, Range};
+use std::ops::{Bound, Range, RangeInclusive};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -256,7 +256,7 @@ async fn damaged_store_is_right_or_names_the_file() -> TestResult {
             // Most of the manifests and tables are obsolete ones of the engine's own tree.
             let is_plain = path.starts_with("lsm/keyspaces") && !path.ends_with("current");
             let count = if is_plain { 1 } else { states.len() };
-            for (state, files) in states.choose_multiple(&mut rng, count) {
+            for (state, files) in states.sample(&mut rng, count) {
                 let Some(intact) = files.get(path) else { continue };
                 for (damage, contents) in damages(&mut rng, &history, path, intact) {
                     let mut files = (*files).clone();
@@ -303,7 +303,7 @@ async fn salvage_loses_only_the_damaged_block() -> TestResult {
     let dir = write_files(&files)?;
     let stopped = StoppedStore::verify(dir.path())?;
     let scratch = tempfile::tempdir()?;
-    assert_eq!(stopped.copy_readable(&scratch.path().join("copy"), true)?.fragments, [2..=2]);
+    assert_eq!(stopped.copy_readable(&scratch.path().join("copy"), true)?.fragments, [RangeInclusive::new(2, 2)]);
     let rows = read_rows(&Store::open(scratch.path().join("copy"), options())?)?.len();
     assert!((3 * 198 - 70..3 * 198).contains(&rows), "{rows} rows");
     Ok(())

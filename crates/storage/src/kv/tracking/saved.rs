@@ -51,7 +51,7 @@ pub(super) fn encode(entry: &Entry) -> Option<Vec<u8>> {
         payload: &entry.payload,
         keys: keys.iter().map(|key| &**key).collect(),
     };
-    postcard::to_extend(&record, Vec::new()).ok()
+    postcard::to_vec(&record).ok()
 }
 
 /// Returns the ID and the payload of a record's range.

@@ -41,7 +41,7 @@ pub(super) struct SavedEvent<'a> {
 }
 
 pub(super) fn encode(value: &impl Serialize) -> io::Result<Vec<u8>> {
-    postcard::to_extend(value, Vec::new()).map_err(|error| io::Error::other(error.to_string()))
+    postcard::to_vec(value).map_err(|error| io::Error::other(error.to_string()))
 }
 
 impl Generations {
@@ -78,9 +78,7 @@ pub(crate) fn restore(
     open_space: impl Fn(&str) -> Result<Arc<Space>>,
 ) -> Result<()> {
     let failed = |error: fjall::Error| lsm_error("reading the undo log in", dir, &error);
-    let damaged = |_: postcard::Error| {
-        Error::new(ErrorKind::DataCorrupted, format!("the undo log in {} is damaged", dir.display()))
-    };
+    let damaged = |_| Error::new(ErrorKind::DataCorrupted, format!("the undo log in {} is damaged", dir.display()));
     let restored = &mut *undo.generations.write();
     let start = metadata.get(START_KEY).map_err(failed)?;
     let start = start.and_then(|bytes| <[u8; 8]>::try_from(bytes.strip_prefix(&lease.to_le_bytes())?).ok());

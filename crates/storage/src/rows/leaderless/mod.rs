@@ -330,7 +330,9 @@ fn scan_prefix(view: &View, prefix: &[u8]) -> Scan {
 }
 
 fn encode(value: &impl Serialize) -> Result<Vec<u8>> {
-    postcard::to_extend(value, Vec::with_capacity(48)).map_err(|error| Error::internal(error.to_string()))
+    let mut bytes = Vec::with_capacity(48);
+    postcard::to_extend(value, &mut bytes).map_err(|error| Error::internal(error.to_string()))?;
+    Ok(bytes)
 }
 
 fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T> {

@@ -97,7 +97,7 @@ fn casts() -> Vec<Signature> {
     for (source, target) in types.iter().flat_map(|source| types.iter().map(move |target| (*source, *target))) {
         // The binder applies a length cast itself, so it needs no entry in the registry.
         let function = match catalog::cast(source, target).map(|cast| cast.method) {
-            Some(CastMethod::Function(function)) => Some(function).filter(|_| source != target),
+            Some(CastMethod::Function(function)) => (source != target).then_some(function),
             Some(_) => None,
             None if source == TypeId::TEXT || target == TypeId::TEXT => None,
             None => continue,

@@ -11,7 +11,6 @@ use crate::transport::tcp::connection_count::CountedConnection;
 use crate::transport::tcp::envelope::Codec;
 use atoll_ports::{task, ticks};
 use parking_lot::Mutex;
-use std::convert::Infallible;
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
 use std::sync::{Arc, OnceLock};
@@ -141,7 +140,7 @@ impl Driver {
         }
     }
 
-    fn poll_io(&mut self, context: &mut Context<'_>, mut timer: Pin<&mut Sleep>) -> Poll<io::Result<Infallible>> {
+    fn poll_io(&mut self, context: &mut Context<'_>, mut timer: Pin<&mut Sleep>) -> Poll<io::Result<!>> {
         for _ in 0..MAX_ROUNDS {
             // Read first. Requests can be retried if the end of the connection is noticed before they are written.
             let has_read = self.receive(context)?;

@@ -63,7 +63,7 @@ impl<'a> Placer<'a> {
             if has_regions && self.target.provide(&locality).is_err() {
                 continue;
             }
-            let groups = self.target.catalog.placement().groups_in(Some(&locality).filter(|_| has_regions));
+            let groups = self.target.catalog.placement().groups_in(has_regions.then_some(&locality));
             let groups = groups.unwrap_or_default().into_iter().cycle();
             for (old, new) in source.sites.groups_of(Some(&locality)).into_iter().zip(groups) {
                 self.mapped.entry(old.id).or_insert(new);

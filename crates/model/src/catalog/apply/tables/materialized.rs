@@ -35,7 +35,7 @@ pub(crate) fn refresh(catalog: &mut Catalog, name: &RelationName, as_of: Option<
             format!("materialized view \"{name}\" was refreshed concurrently"),
         ));
     }
-    remove::truncate(catalog, &[name.to_owned()], false)?;
+    remove::truncate(catalog, std::slice::from_ref(name), false)?;
     if let Some(view) = catalog.materialized.get_mut(&id) {
         Arc::make_mut(view).as_of = as_of;
     }

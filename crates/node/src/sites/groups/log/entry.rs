@@ -345,8 +345,10 @@ impl Batch {
 }
 
 /// Appends the encoding of `value` to `buffer`.
-pub(crate) fn encode_into(value: &impl Serialize, buffer: Vec<u8>) -> Result<Vec<u8>> {
-    postcard::to_extend(value, buffer).map_err(|error| Error::internal(format!("could not encode log entry: {error}")))
+pub(crate) fn encode_into(value: &impl Serialize, mut buffer: Vec<u8>) -> Result<Vec<u8>> {
+    postcard::to_extend(value, &mut buffer)
+        .map_err(|error| Error::internal(format!("could not encode log entry: {error}")))?;
+    Ok(buffer)
 }
 
 /// Encodes a value for storage on a member.

@@ -18,7 +18,7 @@ use datafusion_expr::{
     Aggregate, Case, Cast, EmptyRelation, Expr, Filter, Join, Like, Limit, LogicalPlan, Projection, Sort, SortExpr,
     TableScan, Union, Window, WindowFrame, WindowFrameBound, binary_expr,
 };
-use std::collections::{BTreeSet, HashMap};
+use std::collections::HashMap;
 use std::sync::Arc;
 
 /// Decodes a task's plan.
@@ -84,7 +84,8 @@ impl Decoder<'_> {
                     projected_schema: schema,
                     filters: self.list(filters)?,
                     fetch,
-                    statistics_requests: BTreeSet::new(),
+                    skip: None,
+                    statistics_requests: Box::default(),
                 };
                 LogicalPlan::TableScan(has_its_columns(&scan).then_some(scan)?)
             }
@@ -111,6 +112,8 @@ impl Decoder<'_> {
                     NullEquality::NullEqualsNothing
                 },
                 null_aware,
+                // Lowering makes such a join only for NOT IN with a single column.
+                null_aware_value_keys: null_aware.into(),
             }),
             Operator::Aggregate { keys, calls } => {
                 let keys = self.list(keys)?;

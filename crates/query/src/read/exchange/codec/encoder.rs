@@ -40,7 +40,7 @@ pub(in crate::read::exchange) fn encode(
     encoder.plan(plan).ok_or_else(|| Error::unsupported("cannot send this plan to another node"))?;
     let Encoder { operators, terms, constants, .. } = encoder;
     let message = Message { operators, terms, constants: constants.finish().map_err(map_error)? };
-    postcard::to_extend(&message, Vec::new()).map_err(|error| Error::internal(error.to_string()))
+    postcard::to_vec(&message).map_err(|error| Error::internal(error.to_string()))
 }
 
 struct Encoder<'a> {
@@ -205,7 +205,7 @@ fn qualifier(table: Option<&TableReference>) -> Qualifier {
 }
 
 fn metadata(metadata: Option<&FieldMetadata>) -> Metadata {
-    metadata.map(|metadata| metadata.inner().clone())
+    metadata.map(|metadata| metadata.inner().clone().into())
 }
 
 fn directions(order: &[SortExpr]) -> Directions {

@@ -4,7 +4,7 @@
 //! `scripts/test` installs the clients in `target/test-env`. Set `ATOLL_TEST_ENV` to use another directory.
 
 use atoll_e2e::repository;
-use atoll_e2e::server::{Atoll, PostgreSql, Server};
+use atoll_e2e::server::{Atoll, PostgreSql, Server, profile_directory};
 use std::io::Write;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
@@ -14,9 +14,7 @@ pub(crate) fn test_env_dir() -> PathBuf {
     if let Some(directory) = std::env::var_os("ATOLL_TEST_ENV") {
         return directory.into();
     }
-    // The test binary is `target/PROFILE/deps/TEST`.
-    let program = std::env::current_exe().expect("test binary should have a path");
-    program.ancestors().nth(3).expect("test binary should be in the target directory").join("test-env")
+    profile_directory().expect("test binary should be in the target directory").with_file_name("test-env")
 }
 
 /// Runs a client with `input` on stdin and returns its output. Panics if the client fails.

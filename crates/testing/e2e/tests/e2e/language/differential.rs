@@ -51,8 +51,7 @@ fn compare(pair: ServerPair, programs: &ProgramFamily, test: &str, duration: Dur
     let explicit_seed: Option<u64> = std::env::var("ATOLL_DIFF_SEED").ok().and_then(|s| s.parse().ok());
     let uses_random_seeds = TIME_BUDGET_VARIABLES.iter().any(|name| std::env::var_os(name).is_some());
     let program_count = if atoll_e2e::is_thorough() { programs.thorough_count } else { programs.default_run.1 };
-    let fixed_run =
-        Some((programs.default_run.0, program_count)).filter(|_| explicit_seed.is_none() && !uses_random_seeds);
+    let fixed_run = (explicit_seed.is_none() && !uses_random_seeds).then_some((programs.default_run.0, program_count));
     let first = explicit_seed.or(fixed_run.map(|(first, _)| first)).unwrap_or_else(Rng::fresh_seed);
     let started = Instant::now();
     let mut stats = RunStats::default();

@@ -47,7 +47,6 @@ const ALLOWED: &[(&str, &[&str])] = &[
     (
         "atoll-server",
         &[
-            "atoll-allocator",
             "atoll-macros",
             "atoll-model",
             "atoll-ports",

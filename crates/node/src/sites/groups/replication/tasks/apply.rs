@@ -99,7 +99,7 @@ fn record_apply_error(driver: &Driver, state: &mut DriverState, member: &Member,
 }
 
 /// Sends the commit index to a member if a caller waits for it, or if appends have not made it apply its log.
-async fn announce_commits(driver: &Driver, member: &Member, log: &NodeLog) -> Result<std::convert::Infallible> {
+async fn announce_commits(driver: &Driver, member: &Member, log: &NodeLog) -> Result<!> {
     let id = member.id();
     let limit = |state: &DriverState| state.apply_limit().min(state.log.progress(id).map_or(0, |p| p.matched));
     let is_behind = |state: &DriverState, index: u64| {
@@ -126,7 +126,7 @@ async fn announce_commits(driver: &Driver, member: &Member, log: &NodeLog) -> Re
     }
 }
 
-async fn apply_loop(driver: &Driver, member: &Member) -> Result<std::convert::Infallible> {
+async fn apply_loop(driver: &Driver, member: &Member) -> Result<!> {
     let id = member.id();
     abort_leftover_prepared(driver, member).await?;
     let mut applier = Applier::read(member).await?;

@@ -62,7 +62,7 @@ impl CounterWorkload<'_> {
         let mut request = None;
         let claim_next = |started_count| (started_count < self.start_limit.load(SeqCst)).then_some(started_count + 1);
         for node_index in (first..).map(|turn| turn % NODES.len()).take_while(|_| !self.is_stopped.load(SeqCst)) {
-            request = request.or_else(|| self.started_count.fetch_update(SeqCst, SeqCst, claim_next).ok());
+            request = request.or_else(|| self.started_count.try_update(SeqCst, SeqCst, claim_next).ok());
             let Some(number) = request else {
                 std::thread::sleep(Duration::from_millis(5));
                 continue;

@@ -58,7 +58,7 @@ impl Parser {
             b'Y' => Some(Message::Definition),
             b'R' => self.define(data).map(|()| Message::Definition),
             b'T' => {
-                let oids = data.get(5..)?.chunks_exact(4).map(|mut oid| oid.get_u32());
+                let oids = data.get(5..)?.as_chunks().0.iter().copied().map(u32::from_be_bytes);
                 let tables = oids.map(|oid| Some(self.relations.get(&oid)?.0.clone())).collect::<Option<_>>()?;
                 Some(Message::Change(tables, Action::Truncate))
             }
