@@ -79,16 +79,6 @@ impl Model {
         }
         free
     }
-
-    fn is_locked(&self, key: u8) -> bool {
-        self.open.iter().chain(self.prepared.values()).any(|model_txn| model_txn.locks.contains_key(&key))
-    }
-
-    /// Acquires the unlocked keys first, then the others in order, stopping at the first conflict.
-    fn bulk_lock(&mut self, client: usize, keys: std::ops::RangeInclusive<u8>) -> bool {
-        let (locked, free): (Vec<u8>, Vec<u8>) = keys.partition(|key| self.is_locked(*key));
-        free.into_iter().chain(locked).all(|key| self.lock(client, key, LockMode::Exclusive))
-    }
 }
 
 proptest! {
@@ -111,7 +101,13 @@ proptest! {
                     let keys: Vec<[u8; 1]> = (from..=to).map(|key| [key]).collect();
                     let keys: Vec<&[u8]> = keys.iter().map(<[u8; 1]>::as_slice).collect();
                     let granted = runtime.block_on(clients[client].lock_run(0, &keys, LockWait::Never)).expect("lock");
-                    prop_assert_eq!(granted, model.bulk_lock(client, from..=to));
+                    prop_assert_eq!(granted, (from..=to).all(|key| model.lock(client, key, LockMode::Exclusive)));
+                    // A run that fails may keep any of its keys locked.
+                    if !granted {
+                        clients[client].rollback();
+                        clients[client] = store.begin(TxnOptions::default());
+                        model.open[client] = ModelTxn::default();
+                    }
                 }
                 Step::Write(client, key, value) => {
                     let txn = &clients[client];
