@@ -99,8 +99,8 @@ impl Workspace {
     pub fn new(options: WorkspaceOptions) -> Result<Self> {
         super::spawning::schedule_tasks();
         let spill_dir = options.spill_dir.clone().unwrap_or_else(std::env::temp_dir);
-        let mode = match options.spill_dir {
-            Some(dir) => DiskManagerMode::Directories(vec![dir]),
+        let mode = match &options.spill_dir {
+            Some(dir) => DiskManagerMode::Directories(vec![dir.clone()]),
             None => DiskManagerMode::OsTmpDirectory,
         };
         let runtime = RuntimeEnvBuilder::new()
@@ -110,6 +110,10 @@ impl Workspace {
             )
             .build_arc()
             .map_err(map_error)?;
+        if options.spill_dir.is_some() {
+            // This creates the directory, which restores use too, and reports an unusable one at the start.
+            runtime.disk_manager.create_tmp_file("check").map_err(map_error)?;
+        }
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
         let parallelism = if options.parallelism == 0 { cores } else { options.parallelism };
         let mut config = SessionConfig::new().with_batch_size(options.batch_size).with_target_partitions(1);
