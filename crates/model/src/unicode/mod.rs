@@ -6,9 +6,6 @@
 
 mod tables;
 
-/// The first code point of a run, its last, the step between its members, and the code point that the first maps to.
-type Run = (u32, u32, u32, u32);
-
 /// Returns true if the character has the property Alphabetic.
 #[inline]
 pub fn is_alphabetic(c: char) -> bool {
@@ -119,7 +116,7 @@ fn contains(bounds: &[u32], c: char) -> bool {
     bounds.partition_point(|&bound| bound <= u32::from(c)) % 2 == 1
 }
 
-fn map(runs: &[Run], c: char) -> Option<char> {
+fn map(runs: &[tables::Run], c: char) -> Option<char> {
     let code = u32::from(c);
     let &(first, last, step, target) = runs[..runs.partition_point(|&(first, ..)| first <= code)].last()?;
     let offset = code - first;

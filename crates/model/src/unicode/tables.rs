@@ -2,6 +2,9 @@
 //!
 //! Invariant: these tables never change. Each is in ascending order.
 
+/// The first code point of a run, its last, the step between its members, and the code point that the first maps to.
+pub(super) type Run = (u32, u32, u32, u32);
+
 /// The inversion list of the property Alphabetic.
 #[rustfmt::skip]
 pub(super) static ALPHABETIC: &[u32] = &[
@@ -257,7 +260,7 @@ pub(super) static UNMAPPED_UPPERCASE: &[u32] = &[
 
 /// The simple lowercase mappings.
 #[rustfmt::skip]
-pub(super) static TO_LOWERCASE: &[super::Run] = &[
+pub(super) static TO_LOWERCASE: &[Run] = &[
     (0x41, 0x5A, 1, 0x61), (0xC0, 0xD6, 1, 0xE0), (0xD8, 0xDE, 1, 0xF8), (0x100, 0x12E, 2, 0x101),
     (0x130, 0x130, 1, 0x69), (0x132, 0x136, 2, 0x133), (0x139, 0x147, 2, 0x13A), (0x14A, 0x176, 2, 0x14B),
     (0x178, 0x178, 1, 0xFF), (0x179, 0x17D, 2, 0x17A), (0x181, 0x181, 1, 0x253), (0x182, 0x184, 2, 0x183),
@@ -310,7 +313,7 @@ pub(super) static TO_LOWERCASE: &[super::Run] = &[
 
 /// The full uppercase mappings that give one character.
 #[rustfmt::skip]
-pub(super) static TO_UPPERCASE: &[super::Run] = &[
+pub(super) static TO_UPPERCASE: &[Run] = &[
     (0x61, 0x7A, 1, 0x41), (0xB5, 0xB5, 1, 0x39C), (0xE0, 0xF6, 1, 0xC0), (0xF8, 0xFE, 1, 0xD8),
     (0xFF, 0xFF, 1, 0x178), (0x101, 0x12F, 2, 0x100), (0x131, 0x131, 1, 0x49), (0x133, 0x137, 2, 0x132),
     (0x13A, 0x148, 2, 0x139), (0x14B, 0x177, 2, 0x14A), (0x17A, 0x17E, 2, 0x179), (0x17F, 0x17F, 1, 0x53),
