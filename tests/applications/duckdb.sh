@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # DuckDB attaches the database, copies a table of many types into it, changes both copies alike, and compares them.
 source "$(dirname "$0")/common.sh"
-install_python duckdb==1.5.5 duckdb-extension-postgres-scanner==1.5.5
+install_python duckdb==2.0.0 duckdb-extension-postgres-scanner==2.0.0
 
 phase copy
 python - <<'PYTHON'

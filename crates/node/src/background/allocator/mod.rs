@@ -5,7 +5,7 @@
 //! | Decisions, without I/O | [`topology`], [`group_plan`], [`move_plan`] |
 //! | Their inputs and catalog commands | [`default_groups`], [`units`], [`families`] |
 //! | The coordinator's background task | [`healer`], [`global_tables`], [`regions`] |
-//! | Statements | [`moves`], [`rebalance`], [`drain`], [`evacuate`] |
+//! | Statements | [`moves`], [`rebalance`], [`drain`], [`evacuate`], [`unread_changes`] |
 //!
 //! There is no durable state besides the catalog and the rosters. IDs order fragments and sites by age, and automatic
 //! balancing moves a fragment only to a site with a higher ID. It therefore needs no record of which nodes are new.
