@@ -49,6 +49,10 @@ impl Maintenance for Admin {
         prepared::finish(&self.node, gid, role, database, commit).await
     }
 
+    fn check_majority(&self) -> Result<()> {
+        self.node.role.check_majority()
+    }
+
     fn all_nodes_run(&self, release: Release) -> bool {
         self.node.role.all_nodes_run(release)
     }

@@ -232,6 +232,12 @@ pub trait Maintenance: Send + Sync {
         commit: bool,
     ) -> Result<()>;
 
+    /// Checks that this node's catalog cannot be outdated.
+    ///
+    /// # Errors
+    /// `CannotConnectNow` if this node reaches no majority.
+    fn check_majority(&self) -> Result<()>;
+
     /// Returns true if no node can run an earlier release than `release`, now or later.
     fn all_nodes_run(&self, release: Release) -> bool;
 

@@ -62,7 +62,13 @@ pub(crate) async fn run_ddl(cx: &StatementContext, statement: &Statement, text: 
 
 async fn run_one(mut cx: StatementContext, mut statement: Statement, text: &str) -> Result<Execution> {
     let clauses = temporary::prepare(&mut cx, &mut statement).await?;
-    let execution = Box::pin(bind_and_run(&cx, &statement, text)).await?;
+    let result = Box::pin(bind_and_run(&cx, &statement, text)).await;
+    let uses_channel = matches!(statement, Statement::Listen(_) | Statement::Unlisten(_) | Statement::Notify { .. });
+    if result.is_err() && !uses_channel {
+        // Without a majority, the error may stem from an outdated catalog.
+        cx.shared.cluster.maintenance().check_majority()?;
+    }
+    let execution = result?;
     clauses.apply(&cx).await.map(|()| execution)
 }
 

@@ -34,6 +34,10 @@ pub(super) async fn bind_with(
         if Box::pin(data_steps::attaches_empty_shards(cx, &bound.steps)).await? {
             bound = with_exact_binder(cx, text, |binder| bind(&Binder { attaches_empty_table: true, ..*binder }))?;
         }
+        if bound.steps.is_empty() && (bound.tag.starts_with("DROP") || bound.tag.starts_with("ALTER")) {
+            // The majority may have created the object that IF EXISTS skips.
+            cx.shared.cluster.maintenance().check_majority()?;
+        }
         if bound.steps.is_empty() || cx.txn.options().read_only {
             return Ok(bound);
         }

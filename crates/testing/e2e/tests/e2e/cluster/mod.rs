@@ -224,6 +224,12 @@ fn minority_node_serves_data_that_only_it_stores() -> TestResult {
     })?;
     let error = cluster.node(1).connect()?.query("TABLE pg_prepared_xacts").expect_err("the list may be stale");
     assert!(error.to_string().contains("cannot list prepared transactions"), "{error}");
+    // The majority may have created these objects.
+    let sqlstates =
+        ["DROP ROLE IF EXISTS ann", "ALTER TABLE IF EXISTS u ADD n int", "DROP TABLE u", "REINDEX INDEX u_n"]
+            .map(|sql| client.query(sql).err().and_then(|error| error.sqlstate().map(str::to_owned)));
+    assert_eq!(sqlstates.each_ref().map(Option::as_deref), [Some("57P03"); 4]);
+    client.query("CREATE TABLE IF NOT EXISTS t (id int)")?;
 
     let mut successful_writes = 0;
     let started = Instant::now();
