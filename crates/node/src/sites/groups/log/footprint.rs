@@ -9,7 +9,7 @@
 //!
 //! A *resident* leader, which is in the driver's process, cannot lose locks, so its footprints list only
 //! fragments. So does the footprint of a very large transaction. On any other leader, such a footprint conflicts with
-//! every commit to those fragments.
+//! every commit to those fragments, except for the commit record of a prepared transaction.
 //!
 //! Invariant: if the footprints of two commits conflict, the second writes its marker after the first has unregistered.
 //! With intact locks, the only added wait is for a response that is already in transit. A hash collision causes a wait,
@@ -45,9 +45,9 @@ impl Footprint {
         }
     }
 
-    /// Returns the footprint to register on a leader, which has only shared and exclusive locks.
+    /// Returns the footprint to register on a leader. Unlisted rows are a shared lock on a resident one.
     pub(crate) fn on_leader(&self, is_resident: bool) -> Footprint {
-        let unlisted = if is_resident { LockMode::Shared } else { LockMode::Exclusive };
+        let unlisted = if is_resident { LockMode::Shared } else { UNLISTED };
         Footprint(self.0.iter().map(|&(hash, mode)| (hash, if mode == UNLISTED { unlisted } else { mode })).collect())
     }
 
@@ -107,11 +107,43 @@ fn fragment_hash(fragment: FragmentId) -> u64 {
     hash_values(&[&Value::Int8(fragment.0.into())])
 }
 
+/// The holders for which a commit waits.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Rivals {
+    All,
+    /// For a branch that writes only a commit record. Apart from a seal, which lists it, nothing else has its key. The
+    /// unlisted rows of the outbox may be those of the prepared transaction that the branch is to commit.
+    Listed,
+}
+
+/// The number of holders of a hash. A commit may list a hash more than once.
+#[derive(Default, PartialEq, Eq)]
+struct Holders {
+    shared: u32,
+    exclusive: u32,
+    unlisted: u32,
+}
+
+impl Holders {
+    fn count(&mut self, mode: LockMode) -> &mut u32 {
+        match mode {
+            LockMode::Exclusive => &mut self.exclusive,
+            UNLISTED => &mut self.unlisted,
+            _ => &mut self.shared,
+        }
+    }
+
+    fn blocks(&self, mode: LockMode, rivals: Rivals) -> bool {
+        matches!(mode, LockMode::Exclusive | UNLISTED)
+            || self.exclusive > 0
+            || (self.unlisted > 0 && rivals == Rivals::All)
+    }
+}
+
 /// The footprints of the commits in flight on a leader.
 #[derive(Default)]
 pub(crate) struct InFlightCommits {
-    /// The number of shared and exclusive holders of each hash. A commit may list a hash more than once.
-    holders: Mutex<HashMap<u64, [u32; 2]>>,
+    holders: Mutex<HashMap<u64, Holders>>,
     released: Notify,
 }
 
@@ -120,10 +152,10 @@ pub(crate) struct InFlightGuard(Arc<InFlightCommits>, Footprint);
 
 impl InFlightCommits {
     /// Waits until no conflicting commit is in flight, and registers `footprint`.
-    pub(crate) async fn register(self: &Arc<Self>, footprint: Footprint) -> InFlightGuard {
+    pub(crate) async fn register(self: &Arc<Self>, footprint: Footprint, rivals: Rivals) -> InFlightGuard {
         loop {
             let released = self.released.notified();
-            if self.try_register(&footprint) {
+            if self.try_register(&footprint, rivals) {
                 return InFlightGuard(self.clone(), footprint);
             }
             released.await;
@@ -137,11 +169,10 @@ impl InFlightCommits {
         InFlightGuard(self.clone(), footprint)
     }
 
-    fn try_register(&self, footprint: &Footprint) -> bool {
+    fn try_register(&self, footprint: &Footprint, rivals: Rivals) -> bool {
         let mut holders = self.holders.lock();
-        let conflicts = |(hash, mode): &(u64, LockMode)| {
-            holders.get(hash).is_some_and(|[_, exclusive]| *exclusive > 0 || *mode == LockMode::Exclusive)
-        };
+        let conflicts =
+            |(hash, mode): &(u64, LockMode)| holders.get(hash).is_some_and(|holders| holders.blocks(*mode, rivals));
         if footprint.0.iter().any(conflicts) {
             return false;
         }
@@ -150,9 +181,9 @@ impl InFlightCommits {
     }
 }
 
-fn add_holder(holders: &mut HashMap<u64, [u32; 2]>, footprint: &Footprint) {
+fn add_holder(holders: &mut HashMap<u64, Holders>, footprint: &Footprint) {
     for (hash, mode) in &footprint.0 {
-        holders.entry(*hash).or_default()[usize::from(*mode == LockMode::Exclusive)] += 1;
+        *holders.entry(*hash).or_default().count(*mode) += 1;
     }
 }
 
@@ -161,8 +192,8 @@ impl Drop for InFlightGuard {
         let mut holders = self.0.holders.lock();
         for (hash, mode) in &self.1.0 {
             let counts = holders.entry(*hash).or_default();
-            counts[usize::from(*mode == LockMode::Exclusive)] -= 1;
-            if *counts == [0, 0] {
+            *counts.count(*mode) -= 1;
+            if *counts == Holders::default() {
                 holders.remove(hash);
             }
         }
@@ -186,8 +217,23 @@ mod tests {
         for is_resident in [false, true] {
             let in_flight = Arc::new(InFlightCommits::default());
             let _inherited = in_flight.register_inherited(unlisted.on_leader(is_resident));
-            assert_eq!(in_flight.register(listed.clone()).now_or_never().is_some(), is_resident);
+            assert_eq!(in_flight.register(listed.clone(), Rivals::All).now_or_never().is_some(), is_resident);
         }
+    }
+
+    #[test]
+    fn commit_record_waits_for_its_seal_but_not_for_unlisted_rows() {
+        let outbox = FragmentId(1);
+        let in_flight = Arc::new(InFlightCommits::default());
+        let mut held = Footprint::default();
+        held.add_unlisted(outbox);
+        let _held = in_flight.register_inherited(held.on_leader(false));
+        let mut record = Footprint(vec![(7, LockMode::Exclusive)]);
+        record.add_fragment(outbox, LockMode::Shared);
+        let is_admitted = || in_flight.register(record.clone(), Rivals::Listed).now_or_never().is_some();
+        assert!(is_admitted());
+        let _seal = in_flight.register_inherited(record.clone());
+        assert!(!is_admitted());
     }
 
     #[test]
@@ -195,7 +241,7 @@ mod tests {
         let shared = LockMode::Shared;
         let exclusive = LockMode::Exclusive;
         let in_flight = Arc::new(InFlightCommits::default());
-        let register = |hashes: &[(u64, LockMode)]| in_flight.register(Footprint(hashes.to_vec()));
+        let register = |hashes: &[(u64, LockMode)]| in_flight.register(Footprint(hashes.to_vec()), Rivals::All);
         let first = register(&[(1, shared), (2, shared), (2, exclusive)]).now_or_never();
         let compatible = register(&[(1, shared), (3, exclusive)]).now_or_never();
         assert!(first.is_some() && compatible.is_some());

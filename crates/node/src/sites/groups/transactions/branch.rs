@@ -18,7 +18,7 @@ use crate::sites::groups::embedded::write_time::WriteTime;
 use crate::sites::groups::log::clock::{Awaited, Scope, row_hash};
 use crate::sites::groups::log::columns_version::can_read_rows_of;
 use crate::sites::groups::log::entry::{Image, Lock, Op};
-use crate::sites::groups::log::footprint::Footprint;
+use crate::sites::groups::log::footprint::{Footprint, Rivals};
 use crate::sites::groups::replication::check::{self, MemberSnapshots};
 use crate::sites::groups::replication::member::encode_table;
 use crate::sites::groups::replication::member_handle::{Batches, BranchGuard, MemberHandle};
@@ -209,7 +209,7 @@ impl GroupBranch {
     async fn wait_for_commits(&self, fragment: FragmentId) -> Result<()> {
         let mut footprint = Footprint::default();
         footprint.add_fragment(fragment, LockMode::Exclusive);
-        self.leader()?.wait_for_conflicts(footprint, self.options).await.map(drop)
+        self.leader()?.wait_for_conflicts(footprint, Rivals::All, self.options).await.map(drop)
     }
 
     /// Performs an operation on a whole fragment, and records it unless it concerns neither rows nor a logged

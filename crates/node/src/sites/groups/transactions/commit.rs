@@ -25,7 +25,7 @@ use crate::audit;
 use crate::metadata::prepared_registry::{held_branch_of, is_held};
 use crate::sites::groups::log::clock::{PendingCommit, Writes};
 use crate::sites::groups::log::entry::{Ballot, CommitMarker, Entry, TransactionWork};
-use crate::sites::groups::log::footprint::{Footprint, InFlightGuard};
+use crate::sites::groups::log::footprint::{Footprint, InFlightGuard, Rivals};
 use crate::sites::groups::replication::driver::DriverState;
 use crate::sites::groups::replication::member_handle::{BranchGuard, MemberHandle};
 use crate::sites::groups::replication::replay::{MemberReplicas, Replay};
@@ -231,11 +231,14 @@ impl Leader {
         mut vote: Option<Vote>,
     ) -> Result<StagedCommit> {
         let is_prepare = prepared_as.is_some();
+        let held = prepared_as.and_then(held_branch_of);
+        let rivals = if held.is_some() { Rivals::Listed } else { Rivals::All };
+        let footprint = record.footprint().on_leader(self.handle.is_resident);
         // Later steps can be slow. If the session's node fails and loses its table locks, DDL waits for `in_flight`.
-        let in_flight = self.wait_for_conflicts(record.footprint().on_leader(self.handle.is_resident), options).await?;
+        let in_flight = self.wait_for_conflicts(footprint, rivals, options).await?;
         let early_export = record.early_export.take();
         let mut work = record.finish().await?;
-        if let Some(held) = prepared_as.and_then(held_branch_of) {
+        if let Some(held) = held {
             self.add_held_writes(&held, &mut work)?;
             Box::pin(self.build_held(&held)).await?;
         }
@@ -317,11 +320,14 @@ impl Leader {
     pub(crate) async fn wait_for_conflicts(
         &self,
         footprint: Footprint,
+        rivals: Rivals,
         options: BranchOptions,
     ) -> Result<InFlightGuard> {
         let limit = if options.lock_timeout.is_zero() { Duration::MAX } else { options.lock_timeout };
         let timed_out = |_| Error::new(ErrorKind::LockTimeout, "canceling statement due to lock timeout");
-        self.handle.call(async { timeout(limit, self.in_flight.register(footprint)).await.map_err(timed_out) }).await
+        self.handle
+            .call(async { timeout(limit, self.in_flight.register(footprint, rivals)).await.map_err(timed_out) })
+            .await
     }
 }
 

@@ -17,7 +17,7 @@ use crate::sites::groups::embedded::decisions;
 use crate::sites::groups::embedded::node_log::NodeLog;
 use crate::sites::groups::log::columns_version::ColumnsVersion;
 use crate::sites::groups::log::entry::{CommitMarker, Entry, Extent, Op, TransactionWork, pieces};
-use crate::sites::groups::log::footprint::Footprint;
+use crate::sites::groups::log::footprint::{Footprint, Rivals};
 use crate::sites::groups::replication::log_reader;
 use crate::sites::groups::replication::member::{Member, encode_table};
 use crate::sites::groups::replication::member_handle::MemberHandle;
@@ -229,7 +229,7 @@ impl Leader {
     ) -> Result<()> {
         let mut footprint = Footprint::default();
         footprint.add_fragment(fragment, LockMode::Exclusive);
-        let in_flight = self.wait_for_conflicts(footprint, BranchOptions::default()).await?;
+        let in_flight = self.wait_for_conflicts(footprint, Rivals::All, BranchOptions::default()).await?;
         if !self.defined.lock().contains_key(&fragment) {
             return Ok(());
         }
