@@ -153,6 +153,7 @@ start_cluster() {
 # Prints the directory of PostgreSQL 18's programs, and installs them if necessary.
 postgres_programs() (
     cd "$here/../.."
+    # shellcheck source=/dev/null # Its change of the PATH is meant to end with this subshell.
     source scripts/test-dependencies.sh
     install_postgres18 >&2
     realpath --canonicalize-missing "$ATOLL_TEST_POSTGRES18"

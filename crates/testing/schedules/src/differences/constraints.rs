@@ -12,9 +12,12 @@ const STILL_REFERENCED: &str = "update or delete";
 
 /// A statement has locked rows for a check that PostgreSQL leaves to the commit.
 pub(super) fn locks_before_deferred_check(case: &Case<'_>) -> bool {
+    let defers_check = |event: &Event| {
+        let mut tables = event.footprint.locked.iter().filter_map(|id| case.schedule.schema.tables.get(id.0));
+        tables.any(|table| table.foreign_key.as_ref().is_some_and(|key| key.is_deferred))
+    };
     case.meets_extra_lock()
-        && locks_in(case, |table| table.foreign_key.as_ref().is_some_and(|key| key.is_deferred))
-        && case.involves(|event| sets_reference(event) || removes_key(event))
+        && case.involves(|event| defers_check(event) && (sets_reference(event) || removes_key(event)))
 }
 
 pub(super) fn precedes_deferred_check(case: &Case<'_>) -> bool {

@@ -157,6 +157,24 @@ static DIFFERENCES: &[Difference] = &[
             && first
                 .is_some_and(|ddl| ddl.time < case.event.time && ddl.footprint.locks_whole_table && ddl.has_waited())
     }),
+    diverging(RARE_DIFFERENCES, "widens an integer column keeps its snapshot of that table", |case| {
+        let Event { time, transaction, isolation, footprint, .. } = case.event;
+        let has_later_write = |table: TableId| {
+            let mut others = case.history.others_since(*transaction, *transaction);
+            others.any(|other| {
+                other.writes_or_locks()
+                    && other.footprint.locked.contains(&table)
+                    && case.history.has_committed(other.transaction)
+            })
+        };
+        let widens_changed_table = |own: &Event| match own.statement {
+            Statement::Ddl(table, Ddl::Alter(change)) if change.ends_with("TYPE bigint") => {
+                own.time < *time && footprint.used.contains(&table) && has_later_write(table)
+            }
+            _ => false,
+        };
+        *isolation != Isolation::ReadCommitted && case.history.transaction(*transaction).any(widens_changed_table)
+    }),
     // Row locks.
     diverging(MANUAL, "`ON CONFLICT DO NOTHING` | Locks the conflicting row", |case| {
         case.meets_extra_lock() && case.involves(may_skip_conflicting_row)
