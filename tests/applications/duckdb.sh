@@ -28,7 +28,7 @@ for table in ["sales", "db.sales"]:
     """)
 
 # With few pages in a task, several connections read the same snapshot.
-duck.execute("CALL postgres_execute('db', 'ANALYZE sales'); CALL pg_clear_cache(); SET pg_pages_per_task = 10")
+duck.execute("CALL postgres_execute('db', 'ANALYZE sales'); CALL postgres_clear_cache(); SET pg_pages_per_task = 10")
 for query in ["FROM {} ORDER BY n", "SELECT item, sum(price) FROM {} WHERE sold > '2021-01-01' GROUP BY 1 ORDER BY 1"]:
     assert duck.sql(query.format("db.sales")).fetchall() == duck.sql(query.format("sales")).fetchall(), query
 PYTHON
