@@ -60,9 +60,14 @@ impl Case<'_> {
         self.schedule.schema.tables.get(event.statement.target()?.0)
     }
 
+    /// Returns the tables in which a statement may lock rows.
+    pub(super) fn locked_tables(&self, event: &Event) -> impl Iterator<Item = &Table> {
+        event.footprint.locked.iter().filter_map(|id| self.schedule.schema.tables.get(id.0))
+    }
+
     /// Returns true if a statement may lock rows `FOR KEY SHARE`, also to check a foreign key.
     pub(super) fn locks_for_key_share(&self, event: &Event) -> bool {
-        let mut tables = event.footprint.locked.iter().filter_map(|id| self.schedule.schema.tables.get(id.0));
+        let mut tables = self.locked_tables(event);
         event.statement.lock().is_some_and(|lock| lock.strength == "KEY SHARE")
             || (!matches!(event.statement, Statement::Select(_)) && tables.any(|table| table.foreign_key.is_some()))
     }

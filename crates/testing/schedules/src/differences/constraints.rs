@@ -13,8 +13,7 @@ const STILL_REFERENCED: &str = "update or delete";
 /// A statement has locked rows for a check that PostgreSQL leaves to the commit.
 pub(super) fn locks_before_deferred_check(case: &Case<'_>) -> bool {
     let defers_check = |event: &Event| {
-        let mut tables = event.footprint.locked.iter().filter_map(|id| case.schedule.schema.tables.get(id.0));
-        tables.any(|table| table.foreign_key.as_ref().is_some_and(|key| key.is_deferred))
+        case.locked_tables(event).any(|table| table.foreign_key.as_ref().is_some_and(|key| key.is_deferred))
     };
     case.meets_extra_lock()
         && case.involves(|event| defers_check(event) && (sets_reference(event) || removes_key(event)))
@@ -156,7 +155,7 @@ pub(super) fn assigns_same_key(case: &Case<'_>) -> bool {
 
 /// Returns true if the statement may lock rows in such a table.
 fn locks_in(case: &Case<'_>, is_such: impl Fn(&Table) -> bool) -> bool {
-    case.event.footprint.locked.iter().filter_map(|id| case.schedule.schema.tables.get(id.0)).any(is_such)
+    case.locked_tables(case.event).any(is_such)
 }
 
 fn is_checked_as_exclusion(table: &Table) -> bool {
