@@ -91,6 +91,13 @@ impl Console {
         Ok(())
     }
 
+    /// Waits until a node's store has a prepared branch.
+    pub fn await_prepared(&mut self, node: u16) -> Result<(), String> {
+        let store = &self.mailboxes[usize::from(node) - 1].store;
+        let has_prepared = || store.lock().upgrade().is_some_and(|store| !store.prepared().is_empty());
+        self.cluster.run_until("a branch is prepared", TIMEOUT, has_prepared)
+    }
+
     /// Queues a statement without waiting for it.
     pub fn submit(&self, node: u16, sql: String) {
         let mailbox = &self.mailboxes[usize::from(node) - 1];

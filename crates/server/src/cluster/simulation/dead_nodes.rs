@@ -11,7 +11,7 @@ use super::client::number;
 use super::console::Console;
 use super::fixture::fixed_latency;
 use super::node::{NODES, NodeOptions};
-use super::world::{World, region_name};
+use super::world::{Link, World, region_name};
 
 const RUN: Run = Run { seed: 1, trace: Trace::Off };
 const DEAD: u16 = 4;
@@ -61,6 +61,26 @@ fn node_that_died_before_the_others_restarted_can_be_removed() -> Result<(), Str
         console.query(1, &format!("REMOVE NODE {DEAD}"))?;
         console.await_number(1, "SELECT count(*) FROM atoll.nodes", 3)?;
         console.await_number(1, "SELECT count(*) FROM t", 20)
+    })
+}
+
+#[test]
+fn decided_commit_ends_once_its_participant_is_removed() -> Result<(), String> {
+    child::run(RUN, |seed| {
+        let console = &mut Console::start(World::new(seed, fixed_latency(Duration::from_millis(3))), DEAD)?;
+        let options = "sites = 'node2, node3, node4', replication = 'all'";
+        console.query(1, &format!("CREATE TABLE t (id int PRIMARY KEY) WITH ({options})"))?;
+        console.submit(1, "INSERT INTO t VALUES (1)".to_owned());
+        console.await_prepared(DEAD)?;
+        console.cluster.world.set_link(1, DEAD, Link::Held);
+        console.cluster.run_for(Duration::from_millis(100));
+        console.cluster.kill(DEAD);
+        console.finish()?;
+        let unapplied = "SELECT count(*) FROM atoll.transactions WHERE state = 'committed'";
+        console.await_number(1, unapplied, 1)?;
+        console.query(1, &format!("REMOVE NODE {DEAD}"))?;
+        console.await_number(1, unapplied, 0)?;
+        console.await_number(1, "SELECT count(*) FROM t", 1)
     })
 }
 
