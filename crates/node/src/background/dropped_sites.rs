@@ -1,4 +1,5 @@
-//! Closes the connections to external databases whose site was dropped, or whose creation was rolled back.
+//! Closes the sites of removed nodes, and external databases whose site was dropped or whose creation was rolled back.
+//! Commits and recovery then stop waiting for them.
 //!
 //! Invariant: a site stays open while an older transaction runs. It also stays open until its fragments are purged and
 //! its prepared branches are resolved, unless it cannot be reached.
@@ -30,7 +31,7 @@ pub(crate) async fn run(node: Weak<NodeContext>) {
     loop {
         ticks::pause(POLL_INTERVAL).await;
         let Some(node) = node.upgrade() else { return };
-        let mut sites = node.sites.open_databases();
+        let mut sites = node.sites.open_outside_cluster();
         let catalog = node.catalog.latest();
         sites.retain(|site| !catalog.sites().contains_key(&site.id));
         dropped.retain(|id, _| sites.iter().any(|site| site.id == *id));

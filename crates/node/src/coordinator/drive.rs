@@ -254,7 +254,7 @@ impl CommitDriver {
                 Effect::QueryLog(_) => self.check_decision_logged(),
                 Effect::Commit(p) => {
                     self.coordinator.record_decision_sent(self.id, p, true);
-                    self.finish_prepared(p, true);
+                    self.commit_prepared(p);
                 }
                 Effect::Abort(p) => {
                     self.coordinator.record_decision_sent(self.id, p, false);
@@ -429,26 +429,32 @@ impl CommitDriver {
         }));
     }
 
-    fn finish_prepared(&mut self, p: ParticipantId, commit: bool) {
-        invariant!(commit == self.commit_timestamp().is_some(), "the branches of {} follow its decision", self.id);
+    fn commit_prepared(&mut self, p: ParticipantId) {
+        invariant!(self.commit_timestamp().is_some(), "the branches of {} follow its decision", self.id);
         let Some(commit_branch) = self.branches.get(&p) else { return };
         // The site's connection options may have changed since the transaction began.
-        let site = self.coordinator.site(p).unwrap_or_else(|| commit_branch.site.clone());
+        let open_site = self.coordinator.site(p);
+        let is_closed = open_site.is_none();
+        let site = open_site.unwrap_or_else(|| commit_branch.site.clone());
         let name = prepared_name(self.machine.gid(p));
         let at = self.timestamp_source.as_ref().and(self.commit_timestamp()).map(decisions::commit_time);
         // Use a separate task so that the decision is applied even while the driver waits for something else.
         let task = task::spawn_unboxed(async move {
             delay_point("two-phase commit: between the decision and a participant's commit").await;
             let result = match name {
-                Ok(name) => finish_branch(&*site, &name, commit, at).await,
+                Ok(name) => finish_branch(&*site, &name, true, at).await,
                 Err(error) => Err(error),
             };
             match result {
-                Ok(FinishOutcome::Resolved) if commit => Input::Committed(p),
-                Ok(FinishOutcome::Resolved) => Input::Aborted(p),
+                Ok(FinishOutcome::Resolved) => Input::Committed(p),
                 Ok(FinishOutcome::Missing) => Input::Missing(p),
+                // A dropped site has no replicas, so nothing depends on its branch.
+                Err(error) if is_closed => {
+                    tracing::warn!(participant = %p, %error, "a commit omits a participant whose site was dropped");
+                    Input::Committed(p)
+                }
                 Err(error) => {
-                    tracing::debug!(participant = %p, %error, commit, "could not resolve prepared branch");
+                    tracing::debug!(participant = %p, %error, "could not commit prepared branch");
                     Input::Lost(p)
                 }
             }

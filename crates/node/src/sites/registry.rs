@@ -334,17 +334,21 @@ impl Sites {
         if altered { self.reopen(definition).map(|_| ()) } else { Ok(()) }
     }
 
-    /// Returns the definitions of the open external databases.
-    pub(crate) fn open_databases(&self) -> Vec<Arc<Definition>> {
-        let is_database = |open: &&OpenSite| matches!(open.definition.engine, SiteEngine::Postgres | SiteEngine::Mysql);
-        self.open.read().values().filter(is_database).map(|open| open.definition.clone()).collect()
+    /// Returns the definitions of the open sites outside the cluster: external databases, and those of removed nodes.
+    pub(crate) fn open_outside_cluster(&self) -> Vec<Arc<Definition>> {
+        let removed = self.removed_participants();
+        let is_outside = |open: &&OpenSite| {
+            matches!(open.definition.engine, SiteEngine::Postgres | SiteEngine::Mysql)
+                || removed.contains(&open.site.participant())
+        };
+        self.open.read().values().filter(is_outside).map(|open| open.definition.clone()).collect()
     }
 
-    /// Closes a site, and returns its participant. Its connections end with their last user.
+    /// Closes a site, whose connections end with their last user. Returns its participant if that has no other site.
     pub(crate) fn close(&self, id: SiteId) -> Option<ParticipantId> {
         self.ownership.unregister(id);
-        let open = self.open.write().remove(&id)?;
-        Some(open.site.participant())
+        let participant = self.open.write().remove(&id)?.site.participant();
+        self.of_participant(participant).is_none().then_some(participant)
     }
 
     /// Opens a private instance of a site from an uncommitted definition.
