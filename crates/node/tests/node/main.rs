@@ -7,6 +7,7 @@ mod ddl;
 mod defects;
 mod fixture;
 mod groups;
+mod ingestion;
 mod leaderless;
 mod money;
 mod moves;
