@@ -1,10 +1,11 @@
 //! The driver of the backfills of replicas and repartitions. It sizes and paces their chunks, and retries failed steps.
 //!
 //! A chunk locks its rows until it commits. It stays short however large the table is, because all writers may need the
-//! same few rows.
+//! same few rows. A large copy to embedded sites commits many chunks together, as [slices](super::slices).
 //!
 //! Invariant: a chunk has at least one row, so a backfill can always advance.
 
+use super::slices::SliceSizer;
 use crate::cluster::term::term_ended;
 use crate::shared::context::NodeContext;
 use crate::sites::copy_limit::CopyLimiter;
@@ -37,7 +38,7 @@ const MAX_DISTANT_OVERHEAD: Duration = Duration::from_secs(5);
 /// A task that copies rows in steps, on behalf of a manager `M`.
 #[dyn_async]
 pub(super) trait Backfill<M> {
-    async fn step(&mut self, manager: &M, sizer: BatchSizer) -> Result<StepOutcome>;
+    async fn step(&mut self, manager: &M, sizer: BatchSizer, slices: &mut SliceSizer) -> Result<StepOutcome>;
 
     /// Reports the error of a step, and gives up if it is permanent. Returns the minimum delay before the next step.
     async fn handle_error(&mut self, manager: &M, error: Error) -> Duration;
@@ -47,6 +48,10 @@ pub(super) enum StepOutcome {
     /// A chunk of `bytes` was committed. It could block writers for `duration`.
     Chunk {
         duration: Duration,
+        bytes: usize,
+    },
+    /// A slice of `bytes` was committed.
+    Slice {
         bytes: usize,
     },
     /// Another transaction has locked the first row of the chunk.
@@ -65,13 +70,19 @@ pub(super) async fn run<M>(
     wake: Arc<Notify>,
     job: JobHandle,
 ) {
+    let mut slices = SliceSizer::default();
     while let Some(manager) = manager.upgrade() {
         let started_at = Instant::now();
         let mut retry_delay = None;
         let mut copied_bytes = None;
-        match task.step(&manager, sizer).await {
+        match task.step(&manager, sizer, &mut slices).await {
             Ok(StepOutcome::Chunk { duration, bytes }) => {
                 sizer.record_duration(duration);
+                slices.record_chunk(bytes);
+                copied_bytes = Some(bytes);
+                scheduler::pace(started_at.elapsed()).await;
+            }
+            Ok(StepOutcome::Slice { bytes }) => {
                 copied_bytes = Some(bytes);
                 scheduler::pace(started_at.elapsed()).await;
             }

@@ -119,6 +119,12 @@ impl DeadlockDetector<'_> {
         others.any(|waiter| waiter.table_blockers.contains(&txn) || waiter.blocked_by.iter().any(is_held))
     }
 
+    /// Like [`Self::is_blocking`], for the transactions of all nodes that respond.
+    pub(crate) async fn is_blocking_on_any_node(&self, txn: u64) -> bool {
+        let me = (self.coordinator.me(), self.active.principal_of(txn));
+        self.all_waits().await.locks.iter().any(|(waiter, holder)| *holder == me && *waiter != me)
+    }
+
     /// Returns the cluster-wide locks that this node's transactions hold and wait for.
     pub(crate) fn local_cluster_locks(&self) -> Vec<TxnClusterLocks> {
         let me = self.coordinator.me();

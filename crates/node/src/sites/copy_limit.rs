@@ -62,6 +62,11 @@ impl CopyLimiter {
         account.advance(Instant::now());
     }
 
+    /// Returns the bytes that the limit allows in `period`.
+    pub(crate) fn bytes_in(&self, period: Duration) -> usize {
+        self.0.lock().bytes_per_second.map_or(usize::MAX, |rate| (period.as_secs_f64() * rate as f64) as usize)
+    }
+
     /// Reports copied bytes, and waits until the copy may continue. The caller must hold no lock.
     pub(crate) async fn pause_after(&self, bytes: usize) {
         counter!("atoll_copied_bytes_total").increment(bytes as u64);

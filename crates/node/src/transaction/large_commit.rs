@@ -10,9 +10,26 @@ use super::Txn;
 use atoll_model::{Result, probes};
 use atoll_ports::join::try_join_all;
 use atoll_ports::task::delay_point;
+use std::sync::atomic::Ordering;
+
+impl Txn {
+    /// Builds the commit ahead of time, for a caller that may want to cancel the build. Returns false if no branch is
+    /// large. Only the commit may follow, or a rollback if the call has failed or was cancelled.
+    pub(crate) async fn build_if_large(&self) -> Result<bool> {
+        let is_large = self.branch_set.has_large_branch();
+        if is_large {
+            build(self).await?;
+        }
+        Ok(is_large)
+    }
+}
 
 /// Builds the large branches. After an error, the caller must roll the transaction back.
 pub(super) async fn build(txn: &Txn) -> Result<()> {
+    // A group rejects a second build.
+    if txn.is_built.swap(true, Ordering::Relaxed) {
+        return Ok(());
+    }
     probes::rare("commit: a large transaction is built");
     let branches = txn.branch_set.all();
     let voters = branches.iter().filter(|(_, branch)| branch.has_locks() || branch.has_writes()).count();

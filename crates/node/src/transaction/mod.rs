@@ -154,6 +154,8 @@ pub(crate) struct Txn {
     is_yielding: AtomicBool,
     /// The ID of the transaction that this one [works for](atoll_ports::cluster::TransactionSettings::work_for).
     principal: OnceLock<u64>,
+    /// True once the [build](large_commit) of its commit has begun.
+    is_built: AtomicBool,
     /// True once the transaction has ended, released its locks and left the registry.
     is_released: AtomicBool,
     savepoints: RareMutex<Vec<Savepoint>>,
@@ -223,6 +225,7 @@ impl Txn {
                 has_events: AtomicBool::new(false),
                 is_yielding: AtomicBool::new(false),
                 principal: OnceLock::new(),
+                is_built: AtomicBool::new(false),
                 is_released: AtomicBool::new(false),
                 savepoints: RareMutex::default(),
             })

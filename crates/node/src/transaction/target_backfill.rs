@@ -9,7 +9,7 @@ use super::write::repartition::{self, TargetRouter, TargetWriter, TargetWrites, 
 use crate::rows::{self, Key};
 use crate::shared::context::NodeContext;
 use crate::sites::route;
-use atoll_model::{Error, ErrorKind, Fragmentation, Replication, Result, Table, Value, invariant, probes};
+use atoll_model::{Error, ErrorKind, Fragmentation, Replication, Result, Row, Table, Value, invariant, probes};
 use atoll_ports::cluster::CopiedRows;
 use atoll_ports::digest::Digest;
 use atoll_ports::join::try_join_all;
@@ -93,6 +93,19 @@ impl TargetFiller<'_> {
         }
         self.targets.write_targets(table, changes).await?;
         Ok(skipped)
+    }
+
+    /// Returns the position of the target for each row of a source fragment. The rows need not be locked, so one that
+    /// no target accepts is not an error.
+    pub(crate) fn predict_targets(
+        &self,
+        table: &Table,
+        fragment_index: usize,
+        rows: Vec<Row>,
+    ) -> Result<Vec<Option<usize>>> {
+        let router = TargetRouter::new(&self.placement.catalog.definitions(), table)?;
+        let routes = rows.into_iter().map(|row| router.route(fragment_index, Cow::Owned(row)).ok().flatten());
+        Ok(routes.map(|route| route.map(|(target, _)| target)).collect())
     }
 
     /// Copies all rows of a table to its empty target fragments. The caller must have locked the table exclusively and,

@@ -8,6 +8,7 @@ use super::checkpoint::{self, BackfillCheckpoint, Pass};
 use super::chunk::{self, BackfillTarget, ChunkOutcome};
 use super::{BackfillStatus, ReplicaKey, ReplicaManager, recreate};
 use crate::background::chunking::{Backfill, BatchSizer, StepOutcome, checkpoint_branch, is_transient};
+use crate::background::slices::SliceSizer;
 use crate::metadata::indexed_catalog::IndexedCatalog;
 use crate::metadata::persist;
 use crate::shared::context::NodeContext;
@@ -66,8 +67,13 @@ pub(super) struct ReplicaTask(pub(super) ReplicaKey);
 
 #[dyn_async]
 impl Backfill<ReplicaManager> for ReplicaTask {
-    async fn step(&mut self, manager: &ReplicaManager, sizer: BatchSizer) -> Result<StepOutcome> {
-        step(manager, self.0, sizer).await
+    async fn step(
+        &mut self,
+        manager: &ReplicaManager,
+        sizer: BatchSizer,
+        slices: &mut SliceSizer,
+    ) -> Result<StepOutcome> {
+        step(manager, self.0, sizer, slices).await
     }
 
     async fn handle_error(&mut self, manager: &ReplicaManager, error: Error) -> Duration {
@@ -87,7 +93,12 @@ impl Backfill<ReplicaManager> for ReplicaTask {
     }
 }
 
-async fn step(manager: &ReplicaManager, replica: ReplicaKey, sizer: BatchSizer) -> Result<StepOutcome> {
+async fn step(
+    manager: &ReplicaManager,
+    replica: ReplicaKey,
+    sizer: BatchSizer,
+    slices: &mut SliceSizer,
+) -> Result<StepOutcome> {
     let members = colocated_members(&manager.node.catalog.current.load(), replica);
     if members.is_empty() {
         finish_task(manager, replica);
@@ -120,7 +131,14 @@ async fn step(manager: &ReplicaManager, replica: ReplicaKey, sizer: BatchSizer) 
                 .await?;
                 return Ok(StepOutcome::Continue);
             }
-            let outcome = match chunk::run(&manager.node, member.target, &checkpoint, sizer).await {
+            let slice_limit = slices.next_limit(&manager.node, [member.target.site]).filter(|_| pass == Pass::Copy);
+            let outcome = match slice_limit {
+                Some(limit) => {
+                    Box::pin(chunk::run_slice(&manager.node, member.target, &checkpoint, limit, slices)).await
+                }
+                None => chunk::run(&manager.node, member.target, &checkpoint, sizer).await,
+            };
+            let outcome = match outcome {
                 Err(error) if recreate::suggests_outdated_table(&error) => {
                     return restart_with_new_table(manager, member, error).await;
                 }
@@ -132,10 +150,13 @@ async fn step(manager: &ReplicaManager, replica: ReplicaKey, sizer: BatchSizer) 
                     delay_point("backfill: between a chunk and its checkpoint").await;
                     checkpoint.advance(progress);
                     save_checkpoint(manager, member.target, checkpoint).await?;
-                    Ok(StepOutcome::Chunk { duration, bytes })
+                    Ok(match slice_limit {
+                        Some(_) => StepOutcome::Slice { bytes },
+                        None => StepOutcome::Chunk { duration, bytes },
+                    })
                 }
                 ChunkOutcome::Locked => Ok(StepOutcome::Locked),
-                ChunkOutcome::Cancelled => Ok(StepOutcome::Continue),
+                ChunkOutcome::Cancelled | ChunkOutcome::RolledBack => Ok(StepOutcome::Continue),
                 ChunkOutcome::Differs(error) if member.pending.stale => {
                     tracing::error!(%error, "replica still differs after catch-up; repeating the catch-up");
                     save_checkpoint(

@@ -1,4 +1,5 @@
-//! One chunk of a backfill: a transaction that synchronizes or verifies a key range between two replicas.
+//! One chunk of a backfill: a transaction that synchronizes or verifies a key range between two replicas. The
+//! chunks of a [slice](crate::background::slices) share their transaction.
 //!
 //! Lock order: the table lock in write mode, then rows on the first serving replica, then rows on the target replica.
 //! Writers use the same order. Before reading the target replica, this transaction and writers alike wait for commits
@@ -8,6 +9,7 @@
 use super::checkpoint::{BackfillCheckpoint, ChunkProgress, Pass};
 use super::compare::{ChunkDiff, changes_only_zero_signs, compare};
 use crate::background::chunking::BatchSizer;
+use crate::background::slices::{self, Slice, SliceSize, SliceSizer};
 use crate::rows::{Describe, Key, compare_keys, read_run, row_change};
 use crate::shared::context::NodeContext;
 use crate::shared::serving::maintenance_options;
@@ -20,6 +22,9 @@ use atoll_ports::cluster::{CatalogAccess as _, CommitControl as _, TableLock, Ta
 use atoll_ports::site::{Branch, LockMode, LockWait, Replica, RowChange};
 use atoll_ports::task::delay_point;
 use std::sync::Arc;
+
+/// The number of attempts in succession after which a slice ends at a locked row. Most locks are gone by the second.
+const MAX_LOCKED_ATTEMPTS: usize = 3;
 
 /// The replica being backfilled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,6 +44,8 @@ pub(super) enum ChunkOutcome {
     Differs(Error),
     /// The backfill is no longer in the catalog.
     Cancelled,
+    /// The slice was rolled back, and single chunks follow.
+    RolledBack,
 }
 
 /// Processes the next chunk.
@@ -49,7 +56,8 @@ pub(super) async fn run(
     sizer: BatchSizer,
 ) -> Result<ChunkOutcome> {
     let txn = Txn::begin(node, maintenance_options());
-    let outcome = process_chunk(node, &txn, target, checkpoint, sizer).await;
+    let wait = if sizer.may_wait_for_lock() { LockWait::Wait } else { LockWait::SkipLocked };
+    let outcome = process_chunk(node, &txn, target, checkpoint, sizer.rows(), wait).await;
     match outcome {
         Ok(done @ ChunkOutcome::Done { .. }) => {
             txn.commit().await?;
@@ -62,12 +70,68 @@ pub(super) async fn run(
     }
 }
 
+/// Copies the next chunks as one slice.
+pub(super) async fn run_slice(
+    node: &Arc<NodeContext>,
+    target: BackfillTarget,
+    checkpoint: &BackfillCheckpoint,
+    limit: SliceSize,
+    sizer: &mut SliceSizer,
+) -> Result<ChunkOutcome> {
+    invariant!(checkpoint.pass == Pass::Copy, "a slice does not verify");
+    let slice = Slice::begin(node);
+    let fill = Box::pin(fill_slice(node, &slice, target, checkpoint.clone(), limit));
+    let outcome = sizer.commit(&slice, fill).await?;
+    Ok(outcome.unwrap_or(ChunkOutcome::RolledBack))
+}
+
+/// Adds the chunks after `position` to a slice. Returns their total, or `None` if there is none.
+async fn fill_slice(
+    node: &Arc<NodeContext>,
+    slice: &Slice,
+    target: BackfillTarget,
+    mut position: BackfillCheckpoint,
+    limit: SliceSize,
+) -> Result<Option<ChunkOutcome>> {
+    let mut size = SliceSize::default();
+    let mut written = 0;
+    let mut has_chunk = false;
+    let mut locked_attempts = 0;
+    loop {
+        match process_chunk(node, &slice.txn, target, &position, slices::chunk_rows(), LockWait::SkipLocked).await? {
+            ChunkOutcome::Done { progress, bytes } => {
+                has_chunk = true;
+                locked_attempts = 0;
+                size.rows += progress.rows as usize;
+                size.bytes += bytes;
+                written += progress.written;
+                position.last_key = progress.end;
+                // A replica that catches up has most rows already. The few others are probably those that writers need.
+                let is_sparse = 2 * written < size.rows as u64;
+                if position.last_key.is_none() || size.reaches(limit) || is_sparse {
+                    break;
+                }
+            }
+            ChunkOutcome::Locked => locked_attempts += 1,
+            // The single chunk that follows has the same outcome.
+            ChunkOutcome::Differs(_) | ChunkOutcome::Cancelled | ChunkOutcome::RolledBack => return Ok(None),
+        }
+        if locked_attempts == MAX_LOCKED_ATTEMPTS {
+            break;
+        }
+        slice.pause().await;
+    }
+    let progress = ChunkProgress { end: position.last_key, rows: size.rows as u64, written };
+    Ok(has_chunk.then_some(ChunkOutcome::Done { progress, bytes: size.bytes }))
+}
+
 async fn process_chunk(
     node: &Arc<NodeContext>,
     txn: &Arc<Txn>,
     target: BackfillTarget,
     checkpoint: &BackfillCheckpoint,
-    sizer: BatchSizer,
+    max_rows: usize,
+    wait: LockWait,
 ) -> Result<ChunkOutcome> {
     let Some(table) = txn.catalog().tables().get(&target.table).cloned() else { return Ok(ChunkOutcome::Cancelled) };
     txn.lock_table(&table, TableLock::Write).await?;
@@ -85,9 +149,9 @@ async fn process_chunk(
     let target_branch = txn.branches().branch_at(target.site).await?;
     let from = checkpoint.last_key.clone();
     let avoid_damage = |error: Error| txn.branches().avoid_damage(source.site, error);
-    let source_run = read_run(&*source_branch, &source, from.clone(), sizer.rows()).await.map_err(avoid_damage)?;
+    let source_run = read_run(&*source_branch, &source, from.clone(), max_rows).await.map_err(avoid_damage)?;
     delay_point("backfill: between the reads of the two replicas").await;
-    let target_run = read_run(&*target_branch, &target_replica, from, sizer.rows()).await?;
+    let target_run = read_run(&*target_branch, &target_replica, from, max_rows).await?;
     let bytes = source_run.bytes();
     let mut chunk = compare(&table, &source_run, &target_run)?;
     costly_invariant!(
@@ -101,7 +165,7 @@ async fn process_chunk(
     delay_point("backfill: between the comparison and the row locks").await;
     // The two reads may differ only because a commit is partially applied.
     txn.backfill().wait_for_partial_commits(&target_replica).await?;
-    let source_rows = lock_source_rows(&*source_branch, &source, &mut chunk, sizer).await.map_err(avoid_damage)?;
+    let source_rows = lock_source_rows(&*source_branch, &source, &mut chunk, wait).await.map_err(avoid_damage)?;
     if source_rows.is_empty() {
         probes::rare("backfill: the first row of a chunk is locked");
         return Ok(ChunkOutcome::Locked);
@@ -136,9 +200,8 @@ async fn lock_source_rows(
     branch: &dyn Branch,
     source: &Replica,
     chunk: &mut ChunkDiff,
-    sizer: BatchSizer,
+    wait: LockWait,
 ) -> Result<Vec<Option<Row>>> {
-    let wait = if sizer.may_wait_for_lock() { LockWait::Wait } else { LockWait::SkipLocked };
     let locked = branch.lock(source, &chunk.differing, LockMode::Exclusive, wait).await?;
     if let Some(first_locked) = locked.iter().position(|row| !row.locked) {
         costly_invariant!(wait == LockWait::SkipLocked, "a lock request that waits skips no row");

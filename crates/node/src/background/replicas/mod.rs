@@ -3,9 +3,10 @@
 //!
 //! The catalog lists these replicas (`Fragment::joining`, `Fragment::stale_replicas`), and every writer also writes to
 //! the joining ones (`transaction/write/backfill.rs`). This module supplies the rows that existed before. One task per
-//! replica scans the fragment in chunks, with one transaction per chunk ([`chunk`]). The task copies, verifies, and
-//! then promotes the replica in the catalog ([`backfill`]). [`compare`] and [`checkpoint`] contain the logic that needs
-//! no I/O. [`stale`] marks replicas stale when their site is down, and starts their catch-up when it returns.
+//! replica scans the fragment in chunks, with one transaction per chunk or slice of chunks ([`chunk`]). The task
+//! copies, verifies, and then promotes the replica in the catalog ([`backfill`]). [`compare`] and [`checkpoint`]
+//! contain the logic that needs no I/O. [`stale`] marks replicas stale when their site is down, and starts their
+//! catch-up when it returns.
 //!
 //! Invariants:
 //!

@@ -1,6 +1,6 @@
 //! The task that runs one split, merge or layout change. It copies the rows of the source fragments to the target
-//! fragments that will replace them, with one transaction per chunk. It then compares the digests of sources and
-//! targets, and switches to the targets.
+//! fragments that will replace them, with one transaction per chunk or [slice](crate::background::slices). It then
+//! compares the digests of sources and targets, and switches to the targets.
 //!
 //! After a crash the task resumes from its [checkpoint](super::checkpoint), and writes only the missing rows.
 //!
@@ -13,21 +13,24 @@
 use super::checkpoint::CopyCheckpoint;
 use super::drain::{self, Drain};
 use super::execute::SWITCH_LOCK_TIMEOUT;
+use super::slice_keys::{KeySorter, SliceKeys};
 use super::{RepartitionId, SplitManager, execute, layout, spread};
 use crate::background::chunking::{Backfill, BatchSizer, StepOutcome, is_transient};
-use crate::rows::{self, Key};
+use crate::background::slices::{self, Slice, SliceSize, SliceSizer};
+use crate::rows::{self, Key, RowRun};
 use crate::shared::context::NodeContext;
 use crate::shared::serving::maintenance_options;
 use crate::transaction::Txn;
 use atoll_macros::dyn_async;
 use atoll_model::{
-    Catalog, Error, ErrorKind, RelationId, RepartitionStep, Result, SiteId, Table, clock, costly_invariant, invariant,
-    probes,
+    Catalog, Error, ErrorKind, RelationId, RepartitionStep, Result, SiteId, Table, Value, clock, costly_invariant,
+    invariant, probes,
 };
 use atoll_ports::cluster::{
     CatalogAccess as _, CommitControl as _, MoveInfo, Release, SchemaChanges as _, SiteInfo, TableLock,
     TableLocks as _, TransactionSettings as _,
 };
+use atoll_ports::scheduler;
 use atoll_ports::site::{BranchOptions, Isolation, KeyRange, LockWait};
 use atoll_ports::task::delay_point;
 use std::collections::{BTreeSet, VecDeque};
@@ -91,6 +94,8 @@ enum TaskStep {
         fragment_index: usize,
         range: KeyRange,
     },
+    /// Copies rows whose targets have the same sites.
+    CopySlice(PendingSlice),
     /// Copies rows that were skipped because other transactions had locked them.
     CopyLocked {
         table: RelationId,
@@ -106,7 +111,25 @@ enum TaskStep {
 
 impl TaskStep {
     fn is_copy(&self) -> bool {
-        matches!(self, TaskStep::Copy { .. } | TaskStep::CopyLocked { .. })
+        matches!(self, TaskStep::Copy { .. } | TaskStep::CopySlice(_) | TaskStep::CopyLocked { .. })
+    }
+}
+
+/// The rows of a slice that have yet to be copied.
+#[derive(Clone)]
+struct PendingSlice {
+    table: RelationId,
+    fragment_index: usize,
+    keys: Arc<SliceKeys>,
+    /// The position of the first of them in `keys`.
+    start: usize,
+}
+
+impl PendingSlice {
+    /// Returns the step for the rows that follow the first `rows`, if there are any.
+    fn rest_after(&self, rows: usize) -> Option<TaskStep> {
+        let start = self.start + rows;
+        (start < self.keys.row_count()).then(|| TaskStep::CopySlice(PendingSlice { start, ..self.clone() }))
     }
 }
 
@@ -134,7 +157,12 @@ pub(super) struct RepartitionTask {
 
 #[dyn_async]
 impl Backfill<SplitManager> for RepartitionTask {
-    async fn step(&mut self, manager: &SplitManager, sizer: BatchSizer) -> Result<StepOutcome> {
+    async fn step(
+        &mut self,
+        manager: &SplitManager,
+        sizer: BatchSizer,
+        slices: &mut SliceSizer,
+    ) -> Result<StepOutcome> {
         let catalog = manager.node.catalog.latest();
         if !self.is_in_progress(&catalog) {
             manager.end_task(&self.root, self.id, &catalog);
@@ -147,7 +175,7 @@ impl Backfill<SplitManager> for RepartitionTask {
             Some(time) if time.elapsed() >= interval => self.save_checkpoint(manager).await?,
             Some(_) => {}
         }
-        let outcome = self.advance(manager, sizer).await?;
+        let outcome = self.advance(manager, sizer, slices).await?;
         self.down_since = None;
         Ok(outcome)
     }
@@ -295,14 +323,42 @@ impl RepartitionTask {
     }
 
     /// Runs the next step. A failed step stays at the front of the queue.
-    async fn advance(&mut self, manager: &SplitManager, sizer: BatchSizer) -> Result<StepOutcome> {
+    async fn advance(
+        &mut self,
+        manager: &SplitManager,
+        sizer: BatchSizer,
+        slices: &mut SliceSizer,
+    ) -> Result<StepOutcome> {
         let mut outcome = StepOutcome::Continue;
+        let started_at = Instant::now();
+        let slice_limit = self.slice_limit(&manager.node, slices);
         let next_steps = match self.steps.front() {
-            Some(TaskStep::Copy { table, fragment_index, range }) => {
-                let started_at = Instant::now();
-                let (next_steps, bytes) = self.copy(manager, *table, *fragment_index, range.clone(), sizer).await?;
+            Some(TaskStep::Copy { table, fragment_index, range }) => match slice_limit {
+                Some(limit) => self.read_slices(&manager.node, *table, *fragment_index, range.clone(), limit).await?,
+                None => {
+                    let (next_steps, bytes) = self.copy(manager, *table, *fragment_index, range.clone(), sizer).await?;
+                    outcome = StepOutcome::Chunk { duration: started_at.elapsed(), bytes };
+                    next_steps
+                }
+            },
+            Some(TaskStep::CopySlice(pending)) if slice_limit.is_some() => {
+                let slice = Slice::begin(&manager.node);
+                let fill = Box::pin(self.fill_slice(&slice, pending));
+                let Some((size, skipped)) = slices.commit(&slice, fill).await? else { return Ok(outcome) };
+                manager.count_copied_rows(self.id, pending.table, size.rows);
+                outcome = StepOutcome::Slice { bytes: size.bytes };
+                skipped.into_iter().collect()
+            }
+            Some(TaskStep::CopySlice(pending)) => {
+                probes::rare("repartition: copies the rows of a slice in single chunks");
+                let (keys, bytes) = pending.keys.chunk(pending.start, self.chunk_rows(sizer));
+                let rows = keys.len();
+                let skipped = self
+                    .copy_keys(&manager.node, pending.table, pending.fragment_index, keys, LockWait::SkipLocked)
+                    .await?;
+                manager.count_copied_rows(self.id, pending.table, rows);
                 outcome = StepOutcome::Chunk { duration: started_at.elapsed(), bytes };
-                next_steps
+                skipped.into_iter().chain(pending.rest_after(rows)).collect()
             }
             Some(TaskStep::CopyLocked { table, fragment_index, keys }) => {
                 let (first, rest) = keys.split_at(1);
@@ -350,6 +406,44 @@ impl RepartitionTask {
         catalog.tables().get(&id).filter(|_| self.is_in_progress(&catalog)).cloned().ok_or_else(super::ended_error)
     }
 
+    fn slice_limit(&self, node: &NodeContext, slices: &SliceSizer) -> Option<SliceSize> {
+        slices.next_limit(node, self.root.target_fragments().iter().flat_map(|target| &target.replicas).copied())
+    }
+
+    /// Returns the number of rows in a chunk that commits alone.
+    fn chunk_rows(&self, sizer: BatchSizer) -> usize {
+        let spread_rows = probes::threshold("spreading: rows of a chunk", 1, MIN_SPREAD_CHUNK_ROWS);
+        let min_rows = if self.root.yields_to_clients() { spread_rows } else { 1 };
+        sizer.rows().max(min_rows)
+    }
+
+    /// Reads the first rows of `range` without locking them, and removes them from it. Ends the transaction.
+    async fn read_chunk(
+        &self,
+        txn: &Txn,
+        table: &Arc<Table>,
+        fragment_index: usize,
+        range: &mut KeyRange,
+        max_rows: usize,
+    ) -> Result<RowRun> {
+        // This lock waits for all writers that started before the targets existed.
+        txn.lock_table(table, TableLock::Write).await?;
+        let (source, branch) = txn.branches().open_backfill_source(table, fragment_index).await?;
+        let avoid_damage = |error: Error| txn.branches().avoid_damage(source.site, error);
+        let run = rows::read_run_in(&*branch, &source, range, max_rows).await.map_err(avoid_damage)?;
+        if !run.reaches_end && matches!(range.upper, Bound::Unbounded) {
+            delay_point("repartition: between the first chunk and the read of the last key").await;
+            // Writers copy the rows that they append from now on. The task might never catch up with them.
+            let last_key = rows::last_key(&*branch, &source).await.map_err(avoid_damage)?;
+            range.upper = last_key.map_or(Bound::Unbounded, Bound::Included);
+        }
+        drop(branch);
+        txn.rollback();
+        delay_point("repartition: between the read of a chunk and its copy").await;
+        range.lower = run.rows.last().map_or(Bound::Unbounded, |row| Bound::Excluded(table.key_of(row)));
+        Ok(run)
+    }
+
     /// Copies one chunk, and returns the follow-up steps and its size in bytes.
     async fn copy(
         &self,
@@ -361,29 +455,69 @@ impl RepartitionTask {
     ) -> Result<(Vec<TaskStep>, usize)> {
         let txn = Txn::begin(&manager.node, maintenance_options());
         let table = self.table(&txn, id)?;
-        // This lock waits for all writers that started before the targets existed.
-        txn.lock_table(&table, TableLock::Write).await?;
-        let (source, branch) = txn.branches().open_backfill_source(&table, fragment_index).await?;
-        let spread_rows = probes::threshold("spreading: rows of a chunk", 1, MIN_SPREAD_CHUNK_ROWS);
-        let min_rows = if self.root.yields_to_clients() { spread_rows } else { 1 };
-        let avoid_damage = |error: Error| txn.branches().avoid_damage(source.site, error);
-        let run =
-            rows::read_run_in(&*branch, &source, &range, sizer.rows().max(min_rows)).await.map_err(avoid_damage)?;
-        if !run.reaches_end && matches!(range.upper, Bound::Unbounded) {
-            delay_point("repartition: between the first chunk and the read of the last key").await;
-            // Writers copy the rows that they append from now on. The task might never catch up with them.
-            let last_key = rows::last_key(&*branch, &source).await.map_err(avoid_damage)?;
-            range.upper = last_key.map_or(Bound::Unbounded, Bound::Included);
-        }
-        drop(branch);
-        txn.rollback();
-        delay_point("repartition: between the read of a chunk and its copy").await;
+        let run = self.read_chunk(&txn, &table, fragment_index, &mut range, self.chunk_rows(sizer)).await?;
         let keys: Vec<Key> = run.rows.iter().map(|row| table.key_of(row)).collect();
-        range.lower = keys.last().cloned().map_or(Bound::Unbounded, Bound::Excluded);
         let rest = (!run.reaches_end).then_some(TaskStep::Copy { table: id, fragment_index, range });
         let skipped = self.copy_keys(&manager.node, id, fragment_index, keys, LockWait::SkipLocked).await?;
         manager.count_copied_rows(self.id, id, run.rows.len());
         Ok((skipped.into_iter().chain(rest).collect(), run.bytes()))
+    }
+
+    /// Reads the keys of the next slices. Returns their steps, and then one for the rest of `range`.
+    async fn read_slices(
+        &self,
+        node: &Arc<NodeContext>,
+        id: RelationId,
+        fragment_index: usize,
+        mut range: KeyRange,
+        limit: SliceSize,
+    ) -> Result<Vec<TaskStep>> {
+        let mut sorter = KeySorter::new(&self.root);
+        let rest = loop {
+            let started_at = Instant::now();
+            let txn = Txn::begin(node, maintenance_options());
+            let table = self.table(&txn, id)?;
+            let run = self.read_chunk(&txn, &table, fragment_index, &mut range, slices::chunk_rows()).await?;
+            let keys: Vec<(Key, usize)> =
+                run.rows.iter().map(|row| (table.key_of(row), row.iter().map(Value::size).sum::<usize>())).collect();
+            let targets = txn.target_fill().predict_targets(&table, fragment_index, run.rows)?;
+            for ((key, row_bytes), target) in keys.into_iter().zip(targets) {
+                sorter.add(key, row_bytes, target);
+            }
+            if run.reaches_end {
+                break None;
+            }
+            if sorter.is_full(limit) {
+                break Some(TaskStep::Copy { table: id, fragment_index, range });
+            }
+            scheduler::pace(started_at.elapsed()).await;
+        };
+        let to_step = |keys: SliceKeys| {
+            TaskStep::CopySlice(PendingSlice { table: id, fragment_index, keys: Arc::new(keys), start: 0 })
+        };
+        Ok(sorter.into_slices().map(to_step).chain(rest).collect())
+    }
+
+    /// Adds pending rows to a slice. Returns their size, and a step for any that were skipped.
+    async fn fill_slice(&self, slice: &Slice, pending: &PendingSlice) -> Result<Option<(SliceSize, Option<TaskStep>)>> {
+        let txn = &slice.txn;
+        let fragment_index = pending.fragment_index;
+        let table = self.table(txn, pending.table)?;
+        txn.lock_table(&table, TableLock::Write).await?;
+        let mut size = SliceSize::default();
+        let mut skipped = vec![];
+        while pending.start + size.rows < pending.keys.row_count() {
+            let (keys, bytes) = pending.keys.chunk(pending.start + size.rows, slices::chunk_rows());
+            size.rows += keys.len();
+            size.bytes += bytes;
+            let locked_keys =
+                txn.target_fill().copy_to_targets(&table, fragment_index, keys, LockWait::SkipLocked).await?;
+            skipped.extend(locked_keys);
+            slice.pause().await;
+        }
+        let step =
+            (!skipped.is_empty()).then_some(TaskStep::CopyLocked { table: table.id, fragment_index, keys: skipped });
+        Ok(Some((size, step)))
     }
 
     /// Copies the rows with the given keys to the targets in one transaction. Returns a step for any rows that were

@@ -7,7 +7,7 @@
 //! - [`service`] receives statements and starts the tasks.
 //! - [`execute`] starts a repartition.
 //! - [`backfill`] runs one task per repartition on the cluster coordinator. The task copies the existing rows to the
-//!   targets, and then switches to them. [`checkpoint`] stores its progress.
+//!   targets, and then switches to them. [`checkpoint`] stores its progress, and [`slice_keys`] sorts its rows.
 //! - [`layout`] starts and cancels changes of a table's layout. [`converge`] runs those that keep the fragments.
 //! - `meter` counts, on every node, the operations of its transactions on each fragment.
 //! - [`load`] sums those counts over all nodes.
@@ -41,6 +41,7 @@ mod policy;
 mod relocation;
 mod saturation;
 mod sizes;
+mod slice_keys;
 mod spread;
 mod spread_plan;
 

@@ -1,0 +1,218 @@
+//! Copies many chunks in one transaction, a *slice*. An embedded target commits that like any large transaction, by
+//! ingesting sorted files instead of writing its journal and memtable.
+//!
+//! Each chunk of a slice locks, reads and writes its rows as it would alone, and the slice commits atomically. Only the
+//! locks last longer. A slice therefore rolls back as soon as a transaction on any node waits for it, so that writers
+//! wait no longer than for a single chunk. Rows that are busy thus pass through the journal.
+//!
+//! Invariant: single chunks follow every slice that was not ingested, so a copy advances even if no slice succeeds.
+
+use crate::concurrency::active_transactions::ActiveTransaction as _;
+use crate::shared::context::NodeContext;
+use crate::shared::serving::maintenance_options;
+use crate::transaction::Txn;
+use atoll_model::{Result, SiteId, probes};
+use atoll_ports::cluster::CommitControl as _;
+use atoll_ports::task::{self, delay_point};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, sleep, timeout};
+
+/// The number of rows in a chunk of a slice.
+const CHUNK_ROWS: usize = 8 << 10;
+
+/// The bounds on the rows of a slice. A store ingests 20,000 keys or more.
+const MIN_SLICE_ROWS: usize = 32 << 10;
+const MAX_SLICE_ROWS: usize = 256 << 10;
+
+/// The size at which a slice of wide rows ends. A store ingests 16 MiB or more, however few keys they have.
+const MAX_SLICE_BYTES: usize = 32 << 20;
+
+/// A slice has at most the bytes that the rate limit allows in this time, because the copy pauses only afterwards.
+const MAX_RATE_PAUSE: Duration = Duration::from_secs(2);
+
+/// If that is less than this size, the files would be tiny, and the journal easily keeps up.
+const MIN_SLICE_BYTES: usize = 4 << 20;
+
+/// Slices grow if they take less time than this, and shrink if they take twice as long.
+const TARGET_SLICE_DURATION: Duration = Duration::from_millis(500);
+
+/// The size of the single chunks before the first slice, and after one that was not ingested. It doubles with each
+/// further failure. A small table thus needs no slice.
+const MIN_BACKOFF_BYTES: usize = 1 << 20;
+const MAX_BACKOFF_BYTES: usize = 256 << 20;
+
+/// The interval at which a slice checks whether a transaction waits for it.
+const CHECK_INTERVAL: Duration = Duration::from_millis(25);
+
+/// The timeout of that check, within one region and across several. A node that does not respond may have a waiter.
+const CHECK_TIMEOUT: Duration = Duration::from_millis(250);
+const DISTANT_CHECK_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Returns the number of rows in a chunk of a slice.
+pub(super) fn chunk_rows() -> usize {
+    probes::threshold("slices: rows of a chunk", 1, CHUNK_ROWS)
+}
+
+fn min_slice_rows() -> usize {
+    probes::threshold("slices: rows of the first slice", 2, MIN_SLICE_ROWS)
+}
+
+fn min_backoff_bytes() -> usize {
+    probes::threshold("slices: bytes before the first slice", 0, MIN_BACKOFF_BYTES)
+}
+
+/// The size of a slice, or the limit on it.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct SliceSize {
+    pub(super) rows: usize,
+    pub(super) bytes: usize,
+}
+
+impl SliceSize {
+    pub(super) fn reaches(self, limit: SliceSize) -> bool {
+        self.rows >= limit.rows || self.bytes >= limit.bytes
+    }
+}
+
+/// The transaction of a slice.
+pub(super) struct Slice {
+    node: Arc<NodeContext>,
+    pub(super) txn: Arc<Txn>,
+}
+
+impl Slice {
+    pub(super) fn begin(node: &Arc<NodeContext>) -> Slice {
+        Slice { node: node.clone(), txn: Txn::begin(node, maintenance_options()) }
+    }
+
+    /// Lets the slice notice a waiter between two chunks. A chunk at a local site may not have waited at all.
+    pub(super) async fn pause(&self) {
+        delay_point("slices: between two chunks").await;
+        tokio::task::yield_now().await;
+    }
+
+    /// Returns the result of `fill` and whether the commit was large, or `None` if it must be rolled back.
+    async fn fill_and_commit<T>(&self, fill: impl Future<Output = Result<Option<T>>>) -> Result<Option<(T, bool)>> {
+        let watcher = task::spawn(wait_until_blocking(self.node.clone(), self.txn.number())).abort_on_drop();
+        let built = tokio::select! {
+            biased;
+            built = Box::pin(self.fill_and_build(fill)) => built?,
+            _ = watcher => {
+                probes::rare("slices: a slice is rolled back for a waiter");
+                None
+            }
+        };
+        if built.is_some() {
+            self.txn.commit().await?;
+        }
+        Ok(built)
+    }
+
+    async fn fill_and_build<T>(&self, fill: impl Future<Output = Result<Option<T>>>) -> Result<Option<(T, bool)>> {
+        let Some(filled) = fill.await? else { return Ok(None) };
+        delay_point("slices: between the last chunk and the build").await;
+        let is_large = self.txn.build_if_large().await?;
+        Ok(Some((filled, is_large)))
+    }
+}
+
+/// Returns once another transaction waits for `txn`.
+async fn wait_until_blocking(node: Arc<NodeContext>, txn: u64) {
+    let check_timeout = if node.sites.regions().are_several() { DISTANT_CHECK_TIMEOUT } else { CHECK_TIMEOUT };
+    let detector = node.deadlocks();
+    loop {
+        sleep(probes::threshold("slices: time between checks", Duration::from_millis(1), CHECK_INTERVAL)).await;
+        if timeout(check_timeout, detector.is_blocking_on_any_node(txn)).await.unwrap_or(true) {
+            return;
+        }
+    }
+}
+
+/// Decides when a copy uses slices, and adapts their size.
+pub(super) struct SliceSizer {
+    rows: usize,
+    /// The size of the single chunks that must precede the next slice.
+    pending_bytes: usize,
+    /// The value of `pending_bytes` after the next failure.
+    backoff_bytes: usize,
+}
+
+impl Default for SliceSizer {
+    fn default() -> Self {
+        SliceSizer { rows: min_slice_rows(), pending_bytes: min_backoff_bytes(), backoff_bytes: min_backoff_bytes() }
+    }
+}
+
+impl SliceSizer {
+    /// Returns the limit on the next slice for `targets`, or `None` if a single chunk must follow.
+    pub(super) fn next_limit(
+        &self,
+        node: &NodeContext,
+        targets: impl IntoIterator<Item = SiteId>,
+    ) -> Option<SliceSize> {
+        let catalog = node.catalog.latest();
+        let is_embedded = targets.into_iter().all(|site| catalog.sites().is_stored_embedded(site));
+        let bytes = node.sites.hosts.copy_limiter.bytes_in(MAX_RATE_PAUSE).min(MAX_SLICE_BYTES);
+        let is_due = is_embedded && self.pending_bytes == 0 && bytes >= MIN_SLICE_BYTES;
+        is_due.then_some(SliceSize { rows: self.rows, bytes })
+    }
+
+    /// Runs `fill`, which adds the chunks of `slice`, and commits them. Returns `None` if the slice was rolled back,
+    /// for a waiter or because `fill` has returned `None`.
+    pub(super) async fn commit<T>(
+        &mut self,
+        slice: &Slice,
+        fill: impl Future<Output = Result<Option<T>>>,
+    ) -> Result<Option<T>> {
+        let started_at = Instant::now();
+        let outcome = slice.fill_and_commit(fill).await;
+        // This has no effect after a commit.
+        slice.txn.rollback();
+        if matches!(outcome, Ok(Some((_, true)))) {
+            probes::rare("slices: a slice is ingested");
+            self.resize(started_at.elapsed());
+            self.backoff_bytes = min_backoff_bytes();
+        } else {
+            self.back_off();
+        }
+        Ok(outcome?.map(|(filled, _)| filled))
+    }
+
+    /// Records a chunk that has committed alone.
+    pub(super) fn record_chunk(&mut self, bytes: usize) {
+        self.pending_bytes = self.pending_bytes.saturating_sub(bytes);
+    }
+
+    fn resize(&mut self, elapsed: Duration) {
+        if elapsed > TARGET_SLICE_DURATION * 2 {
+            self.rows = (self.rows / 2).max(min_slice_rows());
+        } else if elapsed < TARGET_SLICE_DURATION {
+            self.rows = (self.rows * 2).min(MAX_SLICE_ROWS);
+        }
+    }
+
+    fn back_off(&mut self) {
+        self.rows = min_slice_rows();
+        self.pending_bytes = self.backoff_bytes.max(1);
+        self.backoff_bytes = (self.pending_bytes * 2).min(MAX_BACKOFF_BYTES);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn slices_follow_their_duration_and_back_off_after_failures() {
+        let mut sizer = SliceSizer::default();
+        (0..10).for_each(|_| sizer.resize(Duration::from_millis(100)));
+        assert_eq!(sizer.rows, MAX_SLICE_ROWS);
+        sizer.resize(Duration::from_secs(2));
+        assert_eq!(sizer.rows, MAX_SLICE_ROWS / 2);
+
+        (0..3).for_each(|_| sizer.back_off());
+        sizer.record_chunk(MIN_BACKOFF_BYTES);
+        assert_eq!((sizer.rows, sizer.pending_bytes), (MIN_SLICE_ROWS, 3 * MIN_BACKOFF_BYTES));
+    }
+}
