@@ -31,6 +31,12 @@ fn stored_terms_do_not_change() -> Result<()> {
         (TermKind::Items, "jsonb", r#"{"a": [1]}"#, "00081b490735444769 00342c042862425f53"),
         (TermKind::Items, "_text", "{x}", "005739147c20434739"),
         (TermKind::Items, "text", "Ab", "00202061 00206162 00616220"),
+        (TermKind::Items, "text", "İΣ٣²", "00202069 002069cf83 0069cf83d9a3 00cf83d9a320"),
+        // These are letters only since Unicode 18.
+        (TermKind::Items, "text", "\u{A7DD}a\u{558}", "00202061 00206120"),
+        (TermKind::Items, "bpchar", "É ", "002020c3a9 0020c3a920"),
+        (TermKind::Items, "citext", "É", "002020c3a9 0020c3a920"),
+        (TermKind::Items, "_citext", "{É}", "000161220f085c5359"),
         (TermKind::Cells, "int4range", "[1,3)", "0001c0000000000000000000000000000006"),
         (TermKind::Cells, "int8multirange", "{[-5,0),[300,)}", "00107fffffffffffffffffffffffffffffdf"),
         (TermKind::Cells, "daterange", "[2020-01-01,2020-01-02)", "0000c0000000000000000000000003f0c0c3"),
@@ -46,6 +52,7 @@ fn stored_terms_do_not_change() -> Result<()> {
         (TermKind::Cells, "box", "(0,NaN),(1,1)", "00ff"),
         (TermKind::SortKey, "inet", "10.1.2.3/8", "0001200a000000080a010203"),
         (TermKind::SortKey, "ltree", "a.b", "0001612e620000"),
+        (TermKind::SortKey, "citext", "ÉİΣ\u{A7DD}", "0001c3a969cf83ea9f9d0000"),
     ] {
         assert_eq!(stored(&[Some(kind)], &[parse(ty, text)?])?.join(" "), expected, "{ty} {text}");
     }
@@ -56,6 +63,11 @@ fn stored_terms_do_not_change() -> Result<()> {
         "8106553c92eb1f09b201c0000000000000000000000000000006",
     ];
     assert_eq!(stored(&kinds, &[Datum::Int4(7), parse("int4range", "[1,3)")?])?, expected);
+
+    // These trigrams show the lower case of every character, and whether it belongs to a word.
+    let characters: String = ('\u{1}'..=char::MAX).collect();
+    let trigrams = pack(&[Some(TermKind::Items)], &[parse("text", &characters)?])?;
+    assert_eq!(hex(&packed::items(&trigrams).fold(Hash::EMPTY, Hash::with).bytes()), "11ae9b2e5403bbdc");
     Ok(())
 }
 

@@ -114,12 +114,17 @@ fn works_on_all_members_of_three_groups() {
 }
 
 /// The keys of inverted indexes, each with a condition that the index serves.
-const INVERTED: [(&str, &str); 5] = [
+const INVERTED: [(&str, &str); 10] = [
     ("gin (doc)", "doc @> '{\"k\": 3}'"),
     ("gin (words)", "words @@ 'w1:*'"),
     ("gin (body, tags)", "tags && '{1, 2}'"),
     ("gist (span)", "span && int4range(10, 40)"),
     ("gist (spot)", "spot <@ box '(0, 0), (50, 5)'"),
+    ("gin (body gin_trgm_ops)", "body LIKE '%xyz xyz%'"),
+    ("gist (name gist_trgm_ops)", "name ILIKE '%ärger1%'"),
+    ("gin (email gin_trgm_ops)", "email LIKE '%ÉVA1%'"),
+    ("gist (email)", "email = 'ÉVA7@example.org'"),
+    ("gin (aliases)", "aliases && '{éva1}'"),
 ];
 
 fn check_inverted_indexes(client: &mut Client, table: &str) {
@@ -143,15 +148,16 @@ fn check_inverted_builds(server: &dyn Server, after_builds: impl FnOnce()) {
     let mut client = connect(server);
     run(
         &mut client,
-        "CREATE EXTENSION btree_gin;
+        "CREATE EXTENSION btree_gin; CREATE EXTENSION citext; CREATE EXTENSION pg_trgm;
          CREATE TABLE d (id int PRIMARY KEY, n int, doc jsonb, words tsvector, body text, tags int[], span int4range,
-             spot point)",
+             spot point, name text COLLATE \"en-x-icu\", email citext, aliases citext[])",
     );
     run(
         &mut client,
         "INSERT INTO d SELECT g, 0, jsonb_build_object('k', g % 7, 'pad', pad),
              format('w%s w1%s w1x', g % 3, g)::tsvector, md5(g::text) || ' abc ' || pad,
-             CASE WHEN g % 11 > 0 THEN ARRAY[g % 5, g % 3] END, int4range(g, g + g % 4), point(g, g % 9)
+             CASE WHEN g % 11 > 0 THEN ARRAY[g % 5, g % 3] END, int4range(g, g + g % 4), point(g, g % 9),
+             'ÄRGER' || g || ' İzmir ΟΔΟΣ', 'Éva' || g || '@Example.org', ARRAY[('ÉVA' || g % 4)::citext]
          FROM generate_series(1, 200) g, repeat('xyz ', CASE WHEN g % 20 = 0 THEN 2000 ELSE 1 END) pad",
     );
     for (keys, _) in INVERTED {
@@ -166,6 +172,8 @@ fn check_inverted_builds(server: &dyn Server, after_builds: impl FnOnce()) {
         "UPDATE d SET doc = '{\"k\": 3}', words = NULL, span = 'empty' WHERE id BETWEEN 55 AND 65",
         "UPDATE d SET id = -id WHERE id BETWEEN 75 AND 85",
         "UPDATE d SET body = body, doc = doc, spot = point(1, 1) WHERE id BETWEEN 95 AND 105",
+        "UPDATE d SET name = 'Ärger1', email = upper(email::text), aliases = '{Éva1}' WHERE id BETWEEN 115 AND 125",
+        "UPDATE d SET body = 'xyz xyz', name = NULL, email = '' WHERE id BETWEEN 135 AND 145",
         "DELETE FROM d WHERE id > 150",
     ] {
         run(&mut client, change);
@@ -194,4 +202,64 @@ fn inverted_builds_write_no_row() {
 fn derived_terms_reach_all_members() {
     let cluster = Cluster::start(3);
     check_inverted_builds(cluster.node(2), || ());
+}
+
+/// Returns the number of rows that the nodes have updated, at all sites together.
+fn updated_rows(cluster: &Cluster) -> u64 {
+    let mut total = 0;
+    for id in 1..=cluster.size() {
+        let (_, metrics) = cluster.node(id).get("/metrics").expect("the node should respond");
+        for line in metrics.lines().filter(|line| line.starts_with("database_writes_total{")) {
+            if let Some((_, count)) = line.split_once(r#"operation="update"}"#) {
+                total += count.trim().parse::<u64>().expect("a counter should be an integer");
+            }
+        }
+    }
+    total
+}
+
+fn check_trigram_index(client: &mut Client) {
+    assert_eq!(verify_findings(client, "VERIFY TABLE t"), Vec::<String>::new());
+    run(client, "SET atoll.executor = rows; SET enable_seqscan = off; SET pg_trgm.similarity_threshold = 0.01");
+    // One trigram of the long operand suffices, and most rows have several.
+    for condition in ["s ILIKE '%ölm%'", "s ~ 'lm1[0-9]'", "s % 'ölm12 abcdefghijklmnopqrstuvwxyz'"] {
+        let query = format!("SELECT id FROM t WHERE {condition} ORDER BY -id");
+        let plan = rows(client, &format!("EXPLAIN {query}")).concat();
+        assert!(plan.contains("t_s_idx"), "{plan}");
+        let expected = rows(client, &format!("SELECT id FROM t WHERE ({condition})::int = 1 ORDER BY -id"));
+        assert!(!expected.is_empty(), "{condition}");
+        assert_eq!(rows(client, &query), expected, "{condition}");
+    }
+}
+
+#[test]
+fn trigram_build_in_a_cluster_writes_no_row_beside_a_writer() {
+    const CHANGES: [&str; 4] =
+        ["UPDATE t SET n = 1", "UPDATE t SET s = 'Neu ' || s", "UPDATE t SET id = -id", "DELETE FROM t"];
+    let cluster = Cluster::start(3);
+    let mut builder = connect(cluster.node(2));
+    let mut writer = connect(cluster.node(3));
+    run(&mut builder, "CREATE EXTENSION pg_trgm; CREATE TABLE t (id int PRIMARY KEY, n int, s text)");
+    run(&mut builder, "INSERT INTO t SELECT g, 0, 'Ölm' || g FROM generate_series(1, 1000) g");
+
+    let before = updated_rows(&cluster);
+    thread::scope(|scope| {
+        let build = scope.spawn(|| run(&mut builder, "CREATE INDEX CONCURRENTLY ON t USING gin (s gin_trgm_ops)"));
+        for (id, change) in (1..=100).zip(CHANGES.iter().cycle()) {
+            run(&mut writer, &format!("{change} WHERE id = {id}"));
+            if build.is_finished() {
+                break;
+            }
+        }
+    });
+    // The writer has updated at most 75 rows, and the table has 900 others.
+    let after = updated_rows(&cluster);
+    assert!(after - before < 500, "{} rows were updated", after - before);
+    check_trigram_index(&mut writer);
+
+    for (start, change) in [200, 300, 400, 500].into_iter().zip(CHANGES) {
+        run(&mut writer, &format!("{change} WHERE id BETWEEN {start} AND {start} + 20"));
+    }
+    assert!(updated_rows(&cluster) > after);
+    check_trigram_index(&mut builder);
 }
