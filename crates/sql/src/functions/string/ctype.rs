@@ -1,6 +1,9 @@
 //! Character classes and case mapping, as glibc defines them for the locales `C.UTF-8` and `C`.
 //!
-//! Invariant: case mapping turns one character into one character and ignores its context.
+//! Invariants:
+//! - Case mapping turns one character into one character and ignores its context.
+//! - The class `Alnum` never changes, because it delimits the words whose trigrams an index stores.
+//!   Test: `stored_terms_do_not_change`.
 
 use atoll_model::unicode;
 use unicode_normalization::char::is_public_assigned;

@@ -7,15 +7,13 @@
 //! Invariants:
 //! - The marker is valid in any row, because it stands for the terms that a writer would store. Copies of rows
 //!   therefore need not know about it.
-//! - Every release derives the same terms, or it would leave entries behind. Trigrams and `citext` depend on the version
-//!   of Unicode, so their terms are always stored. Test: `stored_terms_do_not_change`.
+//! - Every release derives the same terms, or it would leave entries behind. Trigrams and `citext` therefore use
+//!   [fixed tables](crate::unicode), and no term depends on a collation. Test: `stored_terms_do_not_change`.
 
 use crate::{HiddenValue, Index, IndexKey, Result, Table, Value};
 
 /// No [packed](crate::packed) list consists of this byte.
 const MARKER: [u8; 1] = [0x80];
-
-const CITEXT_OID: u32 = 14_100;
 
 /// Computes the packed terms of a row, for an index that has [`inputs`].
 pub type DeriveTerms = fn(&Table, &Index, &[Value]) -> Result<Value>;
@@ -39,9 +37,7 @@ pub fn inputs(table: &Table, index: &Index) -> Option<Vec<usize>> {
         let position = table.position(*key.column()?)?;
         let declared = table.columns[position].declared.map(|declared| declared.ty);
         let needs_catalog = declared.is_some_and(|ty| ty.object().is_some() || ty.holds_object_ids());
-        let folds_case = declared.is_some_and(|ty| ty.oid == CITEXT_OID)
-            || key.operator_class.as_deref().is_some_and(|class| class.ends_with("_trgm_ops"));
-        (!needs_catalog && !folds_case).then_some(position)
+        (!needs_catalog).then_some(position)
     };
     definition.keys.iter().map(input).collect()
 }
