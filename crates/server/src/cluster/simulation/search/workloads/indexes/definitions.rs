@@ -16,12 +16,13 @@ pub enum Kind {
     Partial,
     Expression,
     Inverted,
+    Trigram,
     Unique,
     UniqueExpression,
 }
 
 impl Kind {
-    pub const ALL: [Kind; 9] = [
+    pub const ALL: [Kind; 10] = [
         Kind::Plain,
         Kind::Global,
         Kind::Covering,
@@ -29,9 +30,19 @@ impl Kind {
         Kind::Partial,
         Kind::Expression,
         Kind::Inverted,
+        Kind::Trigram,
         Kind::Unique,
         Kind::UniqueExpression,
     ];
+}
+
+/// What the entries of an index hold of its value.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Entries {
+    Whole,
+    /// The elements of an array.
+    Elements,
+    Trigrams,
 }
 
 #[derive(Clone, Debug)]
@@ -50,8 +61,7 @@ pub struct Index {
     shape: String,
     /// True if `value` is unique among the rows that satisfy the predicate.
     pub is_unique: bool,
-    /// True if `value` is an array whose elements are indexed.
-    pub is_inverted: bool,
+    pub entries: Entries,
     pub can_be_global: bool,
 }
 
@@ -73,7 +83,12 @@ impl Index {
             Kind::Partial => on("a").with_predicate("w IS NULL".to_owned()),
             Kind::Expression => Index { can_be_global: false, ..on(one_of(rng, &["(a + w)", "lower(t)"])) },
             Kind::Inverted => {
-                Index { is_inverted: true, can_be_global: false, ..on("tags").with_shape("USING gin ({})") }
+                Index { entries: Entries::Elements, can_be_global: false, ..on("tags").with_shape("USING gin ({})") }
+            }
+            Kind::Trigram => {
+                let shape = one_of(rng, &["USING gin ({} gin_trgm_ops)", "USING gist ({} gist_trgm_ops)"]);
+                let column = one_of(rng, &["t", "nick"]);
+                Index { entries: Entries::Trigrams, can_be_global: false, ..on(column).with_shape(shape) }
             }
             Kind::Unique if rng.chance(300) => Index { is_unique: true, ..on("w").with_predicate("a > 0".to_owned()) },
             Kind::Unique if rng.chance(400) => {
@@ -106,7 +121,7 @@ impl Index {
             predicate: "true".to_owned(),
             shape: format!("({value})"),
             is_unique: false,
-            is_inverted: false,
+            entries: Entries::Whole,
             can_be_global: true,
         }
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use atoll_model::{Row, Value, clock};
 
-use super::definitions::Index;
+use super::definitions::{Entries, Index};
 use super::rows::Write;
 use crate::cluster::simulation::search::draw::{millis_between, one_of};
 use crate::cluster::simulation::search::workload::{Context, Failure, Verdict, ensure};
@@ -61,7 +61,11 @@ async fn begin(cx: &mut Context, view: View) -> Verdict {
 async fn compare_in_transaction(cx: &mut Context, index: &Index, view: View) -> Verdict<Observation> {
     let Index { table, key, value, other_column, predicate, .. } = index;
     begin(cx, view).await?;
-    let sample = if index.is_inverted { format!("{value}[1]") } else { value.clone() };
+    let sample = match index.entries {
+        Entries::Whole => value.clone(),
+        Entries::Elements => format!("{value}[1]"),
+        Entries::Trigrams => format!("{value}::text"),
+    };
     let samples = format!("{AVOID_INDEXES}; SELECT quote_literal({sample}) FROM {table} WHERE {predicate}");
     let rows = cx.client.query(&samples).await?;
     let literals: Vec<&str> = rows.iter().filter_map(text).collect();
@@ -105,11 +109,15 @@ async fn compare_in_transaction(cx: &mut Context, index: &Index, view: View) -> 
 /// Returns conditions that together read nearly all entries. The first is an equality, which a global index serves.
 fn conditions(index: &Index, literal: &str) -> [String; 3] {
     let value = &index.value;
-    if index.is_inverted {
-        let element = format!("ARRAY[{literal}::int]");
-        [format!("{value} @> {element}"), format!("{value} && '{{0, 1, 2}}'"), format!("{value} && '{{3, 4, 5}}'")]
-    } else {
-        ["=", "<", ">"].map(|operator| format!("{value} {operator} {literal}"))
+    match index.entries {
+        Entries::Whole => ["=", "<", ">"].map(|operator| format!("{value} {operator} {literal}")),
+        Entries::Elements => {
+            let element = format!("ARRAY[{literal}::int]");
+            [format!("{value} @> {element}"), format!("{value} && '{{0, 1, 2}}'"), format!("{value} && '{{3, 4, 5}}'")]
+        }
+        Entries::Trigrams => {
+            [format!("{value} LIKE {literal}"), format!("{value} ILIKE 'a%'"), format!("{value}::text % 'b é'")]
+        }
     }
 }
 

@@ -60,9 +60,9 @@ impl Write {
         let permanent = draw_permanent_value(rng);
         let (first, last) = PERMANENT_VALUES.into_inner();
         let is_temporary = format!("(u IS NULL OR u < {first})");
-        let [a, t, w, tags] = draw_values(rng);
-        let insert = format!("INSERT INTO {TABLE} VALUES ({key}, {temporary}, {a}, {t}, {w}, {tags})");
-        let assignment = [format!("a = {a}"), format!("t = {t}, tags = {tags}"), format!("w = {w}")];
+        let [a, t, w, tags, nick] = draw_values(rng);
+        let insert = format!("INSERT INTO {TABLE} VALUES ({key}, {temporary}, {a}, {t}, {w}, {tags}, {nick})");
+        let assignment = [format!("a = {a}"), format!("t = {t}, tags = {tags}, nick = {nick}"), format!("w = {w}")];
         let assignment = &assignment[rng.below(assignment.len())];
         match self {
             Write::Insert => format!("{insert} {}", one_of(rng, &["", "ON CONFLICT DO NOTHING"])),
@@ -85,7 +85,7 @@ impl Write {
             Write::ShiftKeys => format!("UPDATE {TABLE} SET id = (id + {}) % {}", key.max(1), MAX_KEY + 1),
             Write::Reinsert => format!(
                 "WITH old AS (DELETE FROM {TABLE} WHERE u = {permanent} RETURNING u) \
-                 INSERT INTO {TABLE} SELECT {key}, u, {a}, {t}, {w}, {tags} FROM old"
+                 INSERT INTO {TABLE} SELECT {key}, u, {a}, {t}, {w}, {tags}, {nick} FROM old"
             ),
             // If this misses a row that has just moved, two rows have the same value, and the statement fails.
             Write::Rotate => {
@@ -99,20 +99,23 @@ fn draw_permanent_value(rng: &mut Rng) -> u64 {
     rng.between(*PERMANENT_VALUES.start(), *PERMANENT_VALUES.end())
 }
 
-/// Returns literals for the columns `a`, `t`, `w` and `tags`.
-fn draw_values(rng: &mut Rng) -> [String; 4] {
+/// Returns literals for the columns `a`, `t`, `w`, `tags` and `nick`.
+fn draw_values(rng: &mut Rng) -> [String; 5] {
     let values = [
         (100, "int", rng.below(4).to_string()),
         (100, "text", format!("'{}'", one_of(rng, &["a", "A", "b", "B", "ab", "é"]))),
         (400, "int", rng.below(12).to_string()),
         (100, "int[]", format!("ARRAY[{}, {}]", rng.below(6), rng.below(6))),
+        (100, "citext", format!("'{}'", one_of(rng, &["a", "A", "aB", "é", "É"]))),
     ];
     values.map(|(null_share, ty, value)| if rng.chance(null_share) { format!("NULL::{ty}") } else { value })
 }
 
 pub async fn create_table(cx: &mut Context, placement: &Placement) -> Verdict {
+    cx.client.query("CREATE EXTENSION IF NOT EXISTS citext").await?;
+    cx.client.query("CREATE EXTENSION IF NOT EXISTS pg_trgm").await?;
     let unique = format!("CONSTRAINT {} UNIQUE", Index::permanent().name());
-    let columns = format!("id int PRIMARY KEY, u int {unique}, a int, t text, w int, tags int[]");
+    let columns = format!("id int PRIMARY KEY, u int {unique}, a int, t text, w int, tags int[], nick citext");
     cx.client.query(&format!("CREATE TABLE {TABLE} ({columns}) {}", placement.clause("id"))).await?;
     let mut rows = vec![];
     for (position, value) in PERMANENT_VALUES.chain(1..=9).enumerate() {
