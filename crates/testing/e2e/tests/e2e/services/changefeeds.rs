@@ -9,6 +9,7 @@ use rdkafka::consumer::{BaseConsumer, Consumer as _};
 use rdkafka::mocking::MockCluster;
 use rdkafka::types::{RDKafkaApiKey, RDKafkaRespErr};
 use rdkafka::{ClientConfig, Message as _, Offset, TopicPartitionList};
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::thread;
@@ -44,6 +45,28 @@ fn take_events(client: &mut Client, expected: &[&str]) {
     let query = "SELECT translate(concat_ws('|', op, key, before, after), '\" ', '') FROM changes ORDER BY event_id";
     await_query_result(client, query, expected);
     run(client, "DELETE FROM changes");
+}
+
+/// Applies all events as a consumer that identifies rows by `key` would, and compares its rows with those of `t`.
+#[track_caller]
+fn assert_events_rebuild_table(client: &mut Client) {
+    catch_up(client);
+    let mut copy: BTreeMap<String, String> = BTreeMap::new();
+    for event in rows(client, "SELECT concat(op, '|', key, '|', after) FROM changes ORDER BY event_id") {
+        let fields: Vec<&str> = event.split('|').collect();
+        let [op, key, after] = fields[..] else { panic!("{event} should have three fields") };
+        assert_eq!(copy.remove(key).is_some(), matches!(op, "u" | "d"), "{event} does not fit the earlier events");
+        match op {
+            "t" => copy.clear(),
+            "d" => {}
+            _ => _ = copy.insert(key.to_owned(), after.to_owned()),
+        }
+    }
+    let mut rebuilt: Vec<String> = copy.into_values().collect();
+    let mut stored = rows(client, "SELECT to_jsonb(t) FROM t");
+    rebuilt.sort();
+    stored.sort();
+    assert_eq!(rebuilt, stored);
 }
 
 #[test]
@@ -131,6 +154,35 @@ fn rows_that_leave_or_join_with_a_partition_are_published() {
     );
     let events = [1, 2, 1].map(|k| [format!("c|{{k:{k}}}|{{k:{k}}}"), format!("d|{{k:{k}}}|{{k:{k}}}")]);
     take_events(&mut client, &events.iter().flatten().map(String::as_str).collect::<Vec<_>>());
+}
+
+#[test]
+fn writers_continue_while_attached_rows_are_logged() {
+    let cluster = Cluster::start(3);
+    let (_repository, mut client) = start_log(&cluster);
+    run_all(
+        &mut client,
+        "CREATE TABLE t (k int PRIMARY KEY, v int) PARTITION BY RANGE (k); CREATE TABLE rest PARTITION OF t DEFAULT;
+         CREATE TABLE p (LIKE t INCLUDING ALL); INSERT INTO p VALUES (10, 0), (11, 0);
+         CREATE CHANGEFEED f FOR t INTO changes",
+    );
+    let attach = "BEGIN; ALTER TABLE t ATTACH PARTITION p FOR VALUES FROM (10) TO (20)";
+    let mut writer = connect(cluster.node(2));
+    run(&mut writer, "SET lock_timeout = '5s'");
+
+    // The default partition gets a key of the attached table, whose rows must then give no events.
+    run_all(&mut client, attach);
+    run(&mut writer, "INSERT INTO t VALUES (10, 1)");
+    assert_eq!(expect_sql_error(&mut client, "COMMIT").0, "23514");
+
+    run(&mut writer, "DELETE FROM t");
+    run_all(&mut client, attach);
+    run(&mut writer, "INSERT INTO t VALUES (1, 1)");
+    run(&mut client, "COMMIT");
+    run(&mut writer, "UPDATE t SET v = 2 WHERE k = 10");
+    assert_events_rebuild_table(&mut client);
+    let events = rows(&mut client, "SELECT op || (key->>'k') FROM changes ORDER BY event_id");
+    assert_eq!(events, ["c10", "d10", "c1", "c10", "c11", "u10"]);
 }
 
 #[test]
