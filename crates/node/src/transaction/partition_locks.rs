@@ -154,8 +154,8 @@ impl Locker<'_> {
         for name in tables {
             let Some((table, position)) = catalog.fragment(name) else { continue };
             // A changefeed gets the removed rows. Only the table lock can show that a snapshot has them all.
-            let reads_snapshot = self.options.isolation != Isolation::ReadCommitted
-                && catalog.changefeeds().values().any(|feed| feed.tables.contains(&table.id));
+            let reads_snapshot =
+                self.options.isolation != Isolation::ReadCommitted && catalog.logging().has_changefeed(table.id);
             let is_own = self.lock_set.holds(table.id, TableLock::Exclusive)
                 || self.lock_set.is_postponed(table.id)
                 || self.has_created(table.id)

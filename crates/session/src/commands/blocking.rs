@@ -33,7 +33,7 @@ pub(super) fn scanned_by(catalog: &Catalog, step: &DdlStep) -> Option<RelationNa
     // A changefeed publishes each row that leaves or joins its table.
     let is_in_changefeed = |name: &RelationName| {
         let table = catalog.names().secured_relation(name);
-        table.is_some_and(|id| catalog.changefeeds().values().any(|feed| feed.tables.contains(&id)))
+        table.is_some_and(|id| catalog.logging().has_changefeed(id))
     };
     match step.command()? {
         CatalogCommand::AlterTable { table, change: atoll_model::TableChange::CopyIndex { .. } } => Some(table.clone()),

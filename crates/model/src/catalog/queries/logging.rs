@@ -35,12 +35,18 @@ impl<'a> Logging<'a> {
         if self.archive().is_some() { self.is_logged(table) } else { self.is_streamed(table) }
     }
 
+    /// Returns true if a changefeed publishes the changes of a table.
+    pub fn has_changefeed(self, table: RelationId) -> bool {
+        self.catalog.changefeeds.values().any(|feed| feed.tables.contains(&table))
+    }
+
     /// Returns true if the log needs even the large values that a change keeps. A restore can find them in earlier
     /// rows, but slots and changefeeds cannot. The rows of system tables and materialized views are always whole.
     pub fn logs_whole_rows(self, table: &Table) -> bool {
-        let has_changefeed = || self.catalog.changefeeds.values().any(|feed| feed.tables.contains(&table.id));
         self.is_captured(table)
-            && (self.is_streamed(table) || self.catalog.publishing().obstacle(table).is_some() || has_changefeed())
+            && (self.is_streamed(table)
+                || self.catalog.publishing().obstacle(table).is_some()
+                || self.has_changefeed(table.id))
     }
 
     /// Returns true if a change to a row is copied to a place that needs all its values: the change log, a replica or

@@ -148,7 +148,7 @@ impl CaptureState {
         command: &CatalogCommand,
     ) -> Result<()> {
         let Some(old) = previous.tables().get(&table.id) else { return Ok(()) };
-        if !next.changefeeds().values().any(|feed| feed.tables.contains(&table.id)) {
+        if !next.logging().has_changefeed(table.id) {
             return Ok(());
         }
         if matches!(command, CatalogCommand::Object(ObjectCommand::FinishRebuild { .. })) {

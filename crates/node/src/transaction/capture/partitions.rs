@@ -59,9 +59,8 @@ impl Capture<'_> {
         command: &CatalogCommand,
     ) -> Result<()> {
         let RemovedRows { table, partition, target } = *removed;
-        let has_changefeed = |own: &Table| catalog.changefeeds().values().any(|feed| feed.tables.contains(&own.id));
-        let mut logs_deletes = has_changefeed(table);
-        let inserted = target.filter(|target| has_changefeed(target));
+        let mut logs_deletes = catalog.logging().has_changefeed(table.id);
+        let inserted = target.filter(|target| catalog.logging().has_changefeed(target.id));
         if self.node.role.all_nodes_run(Release::V0_6) {
             let itemized = logs_deletes.then_some(table).into_iter().chain(inserted);
             let removal = Removal {

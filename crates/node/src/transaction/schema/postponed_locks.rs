@@ -1,7 +1,8 @@
 //! Lets ATTACH PARTITION in a large transaction lock the partitioned table only after the commit has been built.
 //!
-//! The transaction may have loaded, copied or indexed the attached table, and the build takes as long as that did. The
-//! table's writers meanwhile use the old definition, so their rows are like those that it already had.
+//! The transaction may have loaded, copied or indexed the attached table, or logged its rows for a changefeed, and the
+//! build takes as long as that did. The table's writers meanwhile use the old definition, so their rows are like those
+//! that it already had.
 //!
 //! Invariants:
 //! - Until it has the lock, the transaction neither defines, indexes, locks nor writes the table's earlier fragments.
@@ -30,9 +31,12 @@ impl SchemaChange<'_> {
             return Ok(Some(id));
         }
         let min_large_branches = probes::threshold("partition: large branches that postpone a lock", 0, 1_usize);
+        let is_large = usize::from(self.storage.branches.branch_set.has_large_branch()) >= min_large_branches;
+        // For a changefeed, the transfer that follows this command logs each row.
+        let will_log_rows = previous.logging().has_changefeed(id);
         // A fixed snapshot cannot be validated without the lock.
         let may_postpone = self.options.isolation == Isolation::ReadCommitted
-            && usize::from(self.storage.branches.branch_set.has_large_branch()) >= min_large_branches
+            && (is_large || will_log_rows)
             && self.node.role.all_nodes_run(Release::V0_6)
             && !self.locks.has_created(id)
             && !previous.schemas().is_temporary(old.name.schema())

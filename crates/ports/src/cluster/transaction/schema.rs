@@ -42,8 +42,9 @@ pub trait SchemaChanges: Send + Sync {
     /// As [`lock_definitions`](Self::lock_definitions).
     async fn lock_changed_tables(&self, commands: Vec<CatalogCommand>) -> Result<()>;
 
-    /// Declares that the next commands attach the rows of another table to `table`, or that they have ended. A large
-    /// transaction then locks that table only during its commit, which can therefore wait or fail as the commands would.
+    /// Declares that the next commands attach the rows of another table to `table`, or that they have ended. If the
+    /// transaction is large, or a changefeed publishes that table, it is then locked only during the commit, which can
+    /// therefore wait or fail as the commands would.
     fn set_attaching(&self, table: Option<RelationId>);
 
     /// Applies DDL within the transaction and builds any new indexes. Locks the affected tables exclusively until the
