@@ -1,6 +1,6 @@
 //! Tests for changefeeds.
 
-use crate::transactions::schema_changes::{GATE, connect_online};
+use crate::transactions::schema_changes::{GATE, connect_online, while_paused};
 use atoll_e2e::cluster::Cluster;
 use atoll_e2e::server::{Atoll, Server};
 use atoll_e2e::sql_helpers::{await_query_result, connect, expect_sql_error, rows, run};
@@ -219,6 +219,59 @@ fn rows_are_published_again_after_an_online_rewrite() {
     run(&mut client, "INSERT INTO other VALUES (7)");
     take_events(&mut client, &["d|{k:2}|{k:2,v:new}", "t", "r|{k:1}|{g:7,k:1,v:v1}", "c|{k:7}|{k:7}"]);
     assert_eq!(expect_sql_error(&mut client, "ALTER TABLE t DROP CONSTRAINT t_pkey").0, "55000");
+}
+
+#[test]
+fn writers_continue_during_a_rekey_that_keeps_the_keys_of_events() {
+    let cluster = Cluster::start(3);
+    let (_repository, mut client) = start_log(&cluster);
+    let mut owner = connect_online(&cluster);
+    let mut writer = connect(cluster.node(2));
+    run(&mut client, GATE);
+    run(&mut writer, "SET lock_timeout = '5s'");
+    for (layout, change) in [
+        ("", "ALTER k TYPE int, ALTER v TYPE text USING 'v' || gate(v)"),
+        ("PARTITION BY HASH (v) WITH (fragments = 2)", "ALTER v TYPE text USING 'v' || gate(v)"),
+    ] {
+        run(&mut client, &format!("CREATE TABLE t (k bigint PRIMARY KEY, v int) {layout}"));
+        run_all(
+            &mut client,
+            "CREATE CHANGEFEED f FOR t INTO changes; ALTER CHANGEFEED f PAUSE; INSERT INTO t VALUES (1, 7)",
+        );
+        let sql = format!("BEGIN; ALTER TABLE t {change}; UPDATE t SET v = 'new' WHERE k = 1; COMMIT");
+        let write = || run(&mut writer, "INSERT INTO t VALUES (2, 2)");
+        while_paused(&cluster, &mut owner, &sql, write).expect("the statement should not block writers");
+        run_all(&mut writer, "UPDATE t SET k = 3 WHERE k = 2; ALTER CHANGEFEED f RESUME");
+        catch_up(&mut client);
+        run(&mut writer, "DELETE FROM t WHERE k = 1");
+        assert_events_rebuild_table(&mut client);
+        let operations = rows(&mut client, "SELECT op FROM changes ORDER BY event_id");
+        assert_eq!(operations, ["c", "c", "u", "d", "c", "t", "r", "r", "d"], "{change}");
+        run_all(&mut client, "DROP CHANGEFEED f; DROP TOPIC changes; DROP TABLE t");
+    }
+}
+
+#[test]
+fn rekey_that_may_change_the_keys_of_events_blocks_writers() {
+    let atoll = Atoll::start();
+    let (_repository, mut client) = start_log(&atoll);
+    run_all(
+        &mut client,
+        "CREATE TABLE t (k bigint PRIMARY KEY, v int); CREATE CHANGEFEED f FOR t INTO changes;
+         INSERT INTO t VALUES (1, 2), (2, 1)",
+    );
+    let mut owner = connect_online(&atoll);
+    for change in [
+        "ALTER k TYPE text",
+        "ALTER k TYPE int USING v",
+        "ALTER k TYPE int USING k + 1",
+        "DROP CONSTRAINT t_pkey, ADD PRIMARY KEY (k, v)",
+        "DROP k, ADD k serial PRIMARY KEY",
+    ] {
+        assert_eq!(expect_sql_error(&mut owner, &format!("ALTER TABLE t {change}")).0, "55000", "{change}");
+    }
+    run_all(&mut client, "ALTER TABLE t ALTER k TYPE int USING k + 1; DELETE FROM t WHERE k = 3");
+    assert_events_rebuild_table(&mut client);
 }
 
 #[test]
