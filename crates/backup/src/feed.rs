@@ -296,13 +296,11 @@ impl FeedReader {
             }
             LoggedAction::Truncate => unit.push(&table, (None, None), false),
             LoggedAction::Rewrite => unit.push(&table, (None, None), true),
-            LoggedAction::FilledColumns => {
+            // The table of a changefeed is rekeyed only if its events keep their keys.
+            LoggedAction::FilledColumns | LoggedAction::Rekey(_) => {
                 self.position.republication.get_or_insert_default().tables.insert(table.id);
             }
             LoggedAction::Remove(_) | LoggedAction::Definition(_) => {}
-            LoggedAction::Rekey(_) => {
-                return self.add_gap(&table, "a transaction changed it, and then added it to the changefeed");
-            }
             LoggedAction::Gap(cause) => return self.add_gap(&table, &cause.to_string()),
         }
         Step::WithinTransaction
