@@ -1,8 +1,9 @@
 //! `min` and `max`.
 //!
-//! Invariant: NaN is greater than every number, and infinity is an ordinary value. DataFusion 55 handles this in its
-//! single-group accumulator but not in its grouped one, so floats use one accumulator per group. Everything else is
-//! delegated to DataFusion.
+//! These use DataFusion's accumulators. Unlike DataFusion's functions, they do not let the optimizer take a result from
+//! statistics, or assume that the results of a window are sorted.
+//!
+//! Invariant: NaN is greater than every number, and infinity is an ordinary value.
 
 use arrow::datatypes::DataType;
 use datafusion_common::Result;
@@ -40,7 +41,7 @@ impl AggregateUDFImpl for MinMaxAggregate {
     }
 
     fn groups_accumulator_supported(&self, args: AccumulatorArgs<'_>) -> bool {
-        !args.return_field.data_type().is_floating() && self.0.groups_accumulator_supported(args)
+        self.0.groups_accumulator_supported(args)
     }
 
     fn create_groups_accumulator(&self, args: AccumulatorArgs<'_>) -> Result<Box<dyn GroupsAccumulator>> {
