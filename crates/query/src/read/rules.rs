@@ -5,9 +5,9 @@
 use super::dependencies::Forget;
 use super::guards::{self, GuardsFirst};
 use datafusion_common::tree_node::Transformed;
-use datafusion_common::{Column, JoinType, NullEquality, Result, ScalarValue, internal_err};
+use datafusion_common::{Column, JoinType, NullEquality, Result, internal_err};
 use datafusion_expr::utils::split_conjunction;
-use datafusion_expr::{BinaryExpr, EmptyRelation, Expr, Join, LogicalPlan, Operator, SkipType, binary_expr, lit};
+use datafusion_expr::{BinaryExpr, EmptyRelation, Expr, Join, LogicalPlan, Operator, SkipType, binary_expr};
 use datafusion_optimizer::push_down_filter::PushDownFilter;
 use datafusion_optimizer::{ApplyOrder, OptimizerConfig, OptimizerRule};
 use std::sync::Arc;
@@ -138,7 +138,7 @@ impl OptimizerRule for SafePushDownFilter {
             {
                 guards::pass_fence(plan)
             }
-            _ => push_down(with_normal_bounds(guards::preserve_order(plan)?), config),
+            _ => push_down(guards::preserve_order(plan)?, config),
         }
     }
 }
@@ -191,49 +191,4 @@ fn equates_different_constants(condition: &Expr) -> bool {
     let Expr::BinaryExpr(BinaryExpr { left, op: Operator::Eq, right }) = condition else { return false };
     let constants = left.as_literal().zip(right.as_literal());
     constants.is_some_and(|(a, b)| a != b && a.data_type() == b.data_type() && !a.data_type().is_floating())
-}
-
-/// Normalizes the conditions of a filter and of those directly below it, if there are several.
-fn with_normal_bounds(mut plan: LogicalPlan) -> LogicalPlan {
-    let mut next = &mut plan;
-    let mut is_stacked = false;
-    while let LogicalPlan::Filter(filter) = next {
-        let has_next = matches!(*filter.input, LogicalPlan::Filter(_));
-        is_stacked |= has_next;
-        if is_stacked || matches!(filter.predicate, Expr::BinaryExpr(BinaryExpr { op: Operator::And, .. })) {
-            normalize_bounds(&mut filter.predicate);
-        }
-        if !has_next {
-            break;
-        }
-        next = Arc::make_mut(&mut filter.input);
-    }
-    plan
-}
-
-/// Pushdown merges the comparisons of a column with literals. DataFusion 55 does that correctly only if each literal is
-/// on the right, and is neither NULL nor -0.
-fn normalize_bounds(condition: &mut Expr) {
-    use Operator::{And, Eq, Gt, GtEq, Lt, LtEq};
-    let mut pending = vec![&mut *condition];
-    let mut has_null = false;
-    while let Some(conjunct) = pending.pop() {
-        let Expr::BinaryExpr(BinaryExpr { left, op, right }) = conjunct else { continue };
-        if *op == And {
-            pending.extend([&mut **left, &mut **right]);
-        } else if matches!(*op, Eq | Lt | LtEq | Gt | GtEq) {
-            if left.as_literal().is_some() && right.as_literal().is_none() {
-                std::mem::swap(left, right);
-                *op = Operator::swap(op).unwrap_or(*op);
-            }
-            match &mut **right {
-                Expr::Literal(ScalarValue::Float32(Some(value)), _) if *value == 0.0 => *value = 0.0,
-                Expr::Literal(ScalarValue::Float64(Some(value)), _) if *value == 0.0 => *value = 0.0,
-                other => has_null |= other.as_literal().is_some_and(ScalarValue::is_null),
-            }
-        }
-    }
-    if has_null {
-        *condition = lit(false);
-    }
 }
