@@ -18,9 +18,7 @@ use datafusion_physical_plan::filter_pushdown::{
     ChildPushdownResult, FilterDescription, FilterPushdownPhase, FilterPushdownPropagation,
 };
 use datafusion_physical_plan::joins::{HashJoinExec, NestedLoopJoinExec};
-use datafusion_physical_plan::limit::GlobalLimitExec;
 use datafusion_physical_plan::projection::{ProjectionExec, make_with_child};
-use datafusion_physical_plan::sorts::sort::SortExec;
 use datafusion_physical_plan::statistics::ChildStats;
 use datafusion_physical_plan::{
     DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties, StatisticsArgs, replace_children_if_necessary,
@@ -43,9 +41,6 @@ pub(super) struct HideInputProperties;
 impl PhysicalOptimizerRule for HideInputProperties {
     fn optimize(&self, plan: Arc<dyn ExecutionPlan>, _: &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>> {
         plan.transform_up(|node| {
-            if node.is::<SortExec>() {
-                return node.transform_up(hide_order_of_offset);
-            }
             let hidden = properties_to_hide(&node);
             if hidden.iter().all(Option::is_none) {
                 return Ok(Transformed::no(node));
@@ -67,14 +62,6 @@ impl PhysicalOptimizerRule for HideInputProperties {
     fn schema_check(&self) -> bool {
         true
     }
-}
-
-/// Keeps a sort from being pushed through OFFSET. DataFusion 55 then forgets that the skipped rows must be sorted too.
-fn hide_order_of_offset(node: Arc<dyn ExecutionPlan>) -> Result<Transformed<Arc<dyn ExecutionPlan>>> {
-    Ok(match node.downcast_ref::<GlobalLimitExec>() {
-        Some(limit) if limit.skip() > 0 => Transformed::yes(Arc::new(InputExec::new(node, HiddenProperties::Order))),
-        _ => Transformed::no(node),
-    })
 }
 
 /// Returns the properties to hide for each input of a node.
