@@ -1,9 +1,11 @@
 //! Hides the properties of an input (ordering, constants, equivalent columns) that do not hold for the output of its
 //! parent node.
 //!
-//! DataFusion 55 propagates all of these properties. But an outer join can replace a constant with NULL, which leads to
-//! duplicate groups or a skipped `ORDER BY`. Also, a join's output is not sorted like its first input, because
-//! that order restarts for each row of the second input.
+//! DataFusion 56 takes a join's output to be sorted like its second input, and then like its first. That is wrong if
+//! rows of the second input have equal keys, because the order of the first input restarts for each of them.
+//!
+//! An outer join can also replace a constant with NULL. DataFusion 56 accounts for that, so hiding more than the order
+//! of a nullable input is only a precaution.
 //!
 //! Invariant: after join selection, the inputs of joins report only properties that also hold for the join's output.
 

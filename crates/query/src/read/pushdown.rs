@@ -1,13 +1,11 @@
 //! Safe variants of DataFusion's physical filter and projection pushdown.
 //!
-//! DataFusion 55 pushes a filter through a physical node by looking up its columns by *name* in the node's input. If
-//! the input has two columns with the same name, as in a join of two tables that both have an `id`, the filter is
-//! applied to the first one and returns wrong rows. (Joins resolve columns by position, but the nodes below them
-//! resolve by name.)
-//!
-//! DataFusion also swaps a projection with the filter below it, assuming that the filter outputs its input columns. If
+//! DataFusion 56 swaps a projection with the filter below it, assuming that the filter outputs its input columns. If
 //! the filter has an embedded projection, the column positions are wrong. The result is an internal error or, if names
 //! repeat, the values of another column.
+//!
+//! Column names can repeat, as in a join of two tables that both have an `id`. A filter that is pushed down to the
+//! wrong one loses rows silently. DataFusion 56 traces columns by position, so the check of names is a precaution.
 //!
 //! Invariants: no filter has an embedded projection while projections are pushed down. A filter is pushed down only
 //! within a subtree where no node has duplicate output column names. The logical optimizer, which tracks table

@@ -50,8 +50,8 @@ fn all(for_joins: Option<Rule>) -> Vec<Rule> {
     before.into_iter().chain(for_joins).chain(after).collect()
 }
 
-/// Moves a projection from between an OFFSET and its sort to above the OFFSET. DataFusion 55 removes a sort whose keys
-/// do not reach the OFFSET.
+/// Moves a projection from between an OFFSET and its sort to above the OFFSET. DataFusion 56 may repartition the
+/// sorted rows for the projection, and cannot merge them in order if the keys do not reach the OFFSET.
 #[derive(Debug)]
 struct KeepSortBelowOffset;
 
@@ -80,8 +80,8 @@ impl OptimizerRule for KeepSortBelowOffset {
     }
 }
 
-/// Turns the keys of a join on IS NOT DISTINCT FROM back into a condition, until the last rule extracts them again. When
-/// DataFusion 55 reorders joins, it makes all their keys treat NULL like those of the topmost join.
+/// Turns the keys of a join on IS NOT DISTINCT FROM back into a condition, until the last rule extracts them again. All
+/// keys of a join treat NULL alike, and DataFusion 56 would add to them any `=` that pushdown moves into the join.
 #[derive(Debug)]
 struct PostponeNullableKeys;
 
@@ -107,7 +107,7 @@ impl OptimizerRule for PostponeNullableKeys {
     }
 }
 
-/// Filter pushdown, except where DataFusion 55 moves a condition without columns too far. An aggregate without keys
+/// Filter pushdown, except where DataFusion 56 moves a condition without columns too far. An aggregate without keys
 /// returns a row even if its input has none, and a volatile condition applies to groups and not to their rows.
 #[derive(Debug)]
 struct SafePushDownFilter;

@@ -120,8 +120,8 @@ impl Workspace {
         let settings = config.options_mut();
         // Do not give up repartitioning to preserve a scan's order. The order is still used for `ORDER BY key LIMIT n`.
         settings.optimizer.prefer_existing_sort = false;
-        // If one of several aggregates has seen only NULLs, DataFusion 55 builds the dynamic filter from the other
-        // aggregates alone, and wrongly discards rows.
+        // DataFusion 56 can filter a scan by the running result of `min` or `max`. Atoll's scans and site queries are
+        // tested only with the dynamic filters of joins and top-k sorts.
         settings.optimizer.enable_aggregate_dynamic_filter_pushdown = false;
         // Atoll's join shares one build side among all partitions, and pushes down its own filters.
         settings.optimizer.repartition_joins = false;
