@@ -1,4 +1,4 @@
-//! Safe variants of DataFusion's physical filter and projection pushdown.
+//! Safe variants of DataFusion's physical pushdown of filters, projections and limits.
 //!
 //! DataFusion 56 swaps a projection with the filter below it, assuming that the filter outputs its input columns. If
 //! the filter has an embedded projection, the column positions are wrong. The result is an internal error or, if names
@@ -15,7 +15,7 @@
 use super::properties::HideInputProperties;
 use datafusion_common::Result;
 use datafusion_common::config::ConfigOptions;
-use datafusion_common::tree_node::{Transformed, TreeNode};
+use datafusion_common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
 use datafusion_physical_expr::projection::ProjectionExprs;
 use datafusion_physical_optimizer::PhysicalOptimizerRule;
 use datafusion_physical_optimizer::eliminate_constant_join::EliminateConstantJoin;
@@ -23,14 +23,17 @@ use datafusion_physical_optimizer::filter_pushdown::FilterPushdown;
 use datafusion_physical_optimizer::join_selection::JoinSelection;
 use datafusion_physical_optimizer::optimizer::PhysicalOptimizer;
 use datafusion_physical_optimizer::projection_pushdown::ProjectionPushdown;
+use datafusion_physical_optimizer::topk_aggregation::TopKAggregation;
+use datafusion_physical_plan::aggregates::{AggregateExec, AggregateInputMode};
 use datafusion_physical_plan::filter::{FilterExec, FilterExecBuilder};
 use datafusion_physical_plan::projection::ProjectionExec;
+use datafusion_physical_plan::windows::{BoundedWindowAggExec, WindowAggExec};
 use datafusion_physical_plan::{ExecutionPlan, replace_children_if_necessary};
 use std::collections::HashSet;
 use std::sync::Arc;
 
-/// Returns DataFusion's physical rules, with filter and projection pushdown replaced by the safe variants and
-/// `HideInputProperties` added.
+/// Returns DataFusion's physical rules, with the safe variants in place of the originals, and `HideInputProperties`
+/// added.
 pub(super) fn rules(reads_many_rows: bool) -> Vec<Arc<dyn PhysicalOptimizerRule + Send + Sync>> {
     let post = FilterPushdown::new_post_optimization();
     let before = FilterPushdown::new().name().to_owned();
@@ -49,6 +52,10 @@ pub(super) fn rules(reads_many_rows: bool) -> Vec<Arc<dyn PhysicalOptimizerRule 
     rules.retain(|rule| reads_many_rows || rule.name() != projections.name());
     for rule in rules.iter_mut().filter(|r| r.name() == projections.name()) {
         *rule = Arc::new(SafeProjectionPushdown(ProjectionPushdown::new()));
+    }
+    let top_groups = TopKAggregation::new();
+    for rule in rules.iter_mut().filter(|r| r.name() == top_groups.name()) {
+        *rule = Arc::new(SafeTopKAggregation(TopKAggregation::new()));
     }
     let join_selection = JoinSelection::new();
     let insert_position =
@@ -116,5 +123,36 @@ impl PhysicalOptimizerRule for SafeFilterPushdown {
 
     fn schema_check(&self) -> bool {
         true
+    }
+}
+
+/// Lets an aggregate keep only the groups that a sort with a limit returns. DataFusion 56 also does that below a window
+/// or a `DISTINCT`, which need the other groups too. So the rule skips a plan with a window or several aggregates.
+#[derive(Debug)]
+struct SafeTopKAggregation(TopKAggregation);
+
+impl PhysicalOptimizerRule for SafeTopKAggregation {
+    fn optimize(&self, plan: Arc<dyn ExecutionPlan>, config: &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>> {
+        let mut has_window = false;
+        let mut aggregates = 0_usize;
+        plan.apply(|node| {
+            has_window |= node.is::<WindowAggExec>() || node.is::<BoundedWindowAggExec>();
+            // Only the first phase of an aggregate counts.
+            if let Some(aggregate) = node.downcast_ref::<AggregateExec>()
+                && aggregate.mode().input_mode() == AggregateInputMode::Raw
+            {
+                aggregates += 1;
+            }
+            Ok(TreeNodeRecursion::Continue)
+        })?;
+        if has_window || aggregates > 1 { Ok(plan) } else { self.0.optimize(plan, config) }
+    }
+
+    fn name(&self) -> &str {
+        self.0.name()
+    }
+
+    fn schema_check(&self) -> bool {
+        self.0.schema_check()
     }
 }
