@@ -1,11 +1,12 @@
 //! Turns logical expressions into physical ones, which refer to columns by their position.
 
+use crate::read::kernels::SLIDING_COUNT;
 use arrow::datatypes::Schema;
 use datafusion_common::{DFSchema, Result, internal_err};
 use datafusion_expr::execution_props::ExecutionProps;
 use datafusion_expr::expr::{NullTreatment, physical_name};
 use datafusion_expr::physical_planning_context::PhysicalPlanningContext;
-use datafusion_expr::{Expr, SortExpr};
+use datafusion_expr::{Expr, SortExpr, WindowFunctionDefinition};
 use datafusion_physical_expr::aggregate::{LoweredAggregate, LoweredAggregateBuilder};
 use datafusion_physical_expr::window::WindowExpr;
 use datafusion_physical_expr::{PhysicalExprRef, PhysicalSortExpr, create_physical_expr, create_physical_sort_exprs};
@@ -42,8 +43,13 @@ pub(super) fn window_call(call: &Expr, schema: &DFSchema) -> Result<Arc<dyn Wind
     let params = &function.params;
     let list = |exprs: &[Expr]| exprs.iter().map(|expr| scalar(expr, schema)).collect::<Result<Vec<_>>>();
     let filter = params.filter.as_deref().map(|filter| scalar(filter, schema)).transpose()?;
+    let definition = if function.fun.name() == SLIDING_COUNT.name() && !params.window_frame.is_ever_expanding() {
+        WindowFunctionDefinition::AggregateUDF(SLIDING_COUNT.clone())
+    } else {
+        function.fun.clone()
+    };
     create_window_expr(
-        &function.fun,
+        &definition,
         physical_name(call)?,
         &list(&params.args)?,
         &list(&params.partition_by)?,
