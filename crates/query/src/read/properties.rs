@@ -11,11 +11,12 @@
 
 use datafusion_common::config::ConfigOptions;
 use datafusion_common::tree_node::{Transformed, TransformedResult, TreeNode, TreeNodeRecursion};
-use datafusion_common::{JoinType, Result, Statistics};
+use datafusion_common::{JoinType, Result, ScalarValue, Statistics};
 use datafusion_execution::{SendableRecordBatchStream, TaskContext};
-use datafusion_physical_expr::{EquivalenceProperties, PhysicalExpr};
+use datafusion_physical_expr::{AcrossPartitions, ConstExpr, EquivalenceProperties, PhysicalExpr};
 use datafusion_physical_optimizer::PhysicalOptimizerRule;
 use datafusion_physical_plan::execution_plan::{CardinalityEffect, LimitBehavior};
+use datafusion_physical_plan::filter::FilterExec;
 use datafusion_physical_plan::filter_pushdown::{
     ChildPushdownResult, FilterDescription, FilterPushdownPhase, FilterPushdownPropagation,
 };
@@ -43,6 +44,10 @@ pub(super) struct HideInputProperties;
 impl PhysicalOptimizerRule for HideInputProperties {
     fn optimize(&self, plan: Arc<dyn ExecutionPlan>, _: &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>> {
         plan.transform_up(|node| {
+            if has_zero_as_constant(&node) {
+                let hidden: Arc<dyn ExecutionPlan> = Arc::new(InputExec::new(node, HiddenProperties::Everything));
+                return Ok(Transformed::yes(hidden));
+            }
             let hidden = properties_to_hide(&node);
             if hidden.iter().all(Option::is_none) {
                 return Ok(Transformed::no(node));
@@ -64,6 +69,16 @@ impl PhysicalOptimizerRule for HideInputProperties {
     fn schema_check(&self) -> bool {
         true
     }
+}
+
+/// Returns true for a filter after which DataFusion 56 takes a float to be the constant 0. The column can also hold -0,
+/// so an expression such as `f::text` is not constant.
+fn has_zero_as_constant(node: &Arc<dyn ExecutionPlan>) -> bool {
+    use ScalarValue::{Float32, Float64};
+    let is_zero = |constant: &ConstExpr| {
+        matches!(constant.across_partitions, AcrossPartitions::Uniform(Some(Float32(Some(0.0)) | Float64(Some(0.0)))))
+    };
+    node.is::<FilterExec>() && node.properties().eq_properties.constants().iter().any(is_zero)
 }
 
 /// Returns the properties to hide for each input of a node.
