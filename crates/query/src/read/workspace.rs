@@ -173,9 +173,9 @@ impl Workspace {
         let plan = &super::zeros::normalize_sort_keys(rewritten.unwrap_or_else(|| plan.clone()))?;
         let planned = match physical::plan(plan, reads_many_rows, config.options()) {
             Err(error) => {
-                // DataFusion 55 treats its own sorted streams as unsorted, and fails to merge them, if a sort key
-                // compares a function result (`ORDER BY length(s) < 3, id`). Retry with an unpartitioned sort, which
-                // needs no merge.
+                // DataFusion rejects a merge of its own sorted streams if it cannot derive the order of a computed key.
+                // Lowering turns sort keys into columns, but site queries keep expressions. Retry with an unpartitioned
+                // sort, which needs no merge.
                 tracing::debug!(%error, "could not create physical plan, retrying without partitioned sorts");
                 let mut options = config.options().as_ref().clone();
                 options.optimizer.repartition_sorts = false;
