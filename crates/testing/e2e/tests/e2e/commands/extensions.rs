@@ -278,6 +278,34 @@ fn dumps_backups_and_templates_keep_extensions() -> io::Result<()> {
 }
 
 #[test]
+fn show_create_and_dumps_keep_dependencies_on_extensions() {
+    let source = Atoll::start();
+    let mut client = connect(&source);
+    run(
+        &mut client,
+        "CREATE EXTENSION hstore;
+         CREATE TABLE t (id int, n int) PARTITION BY LIST (id); CREATE TABLE part PARTITION OF t FOR VALUES IN (1);
+         CREATE FUNCTION pass() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NEW; END';
+         CREATE INDEX i ON t (n); CREATE TRIGGER g BEFORE INSERT ON part FOR EACH ROW EXECUTE FUNCTION pass();
+         CREATE MATERIALIZED VIEW m AS SELECT 1 AS a;
+         ALTER INDEX i DEPENDS ON EXTENSION hstore; ALTER TRIGGER g ON part DEPENDS ON EXTENSION hstore;
+         ALTER FUNCTION pass DEPENDS ON EXTENSION hstore; ALTER MATERIALIZED VIEW m DEPENDS ON EXTENSION hstore",
+    );
+    let definition = rows(&mut client, "SHOW CREATE TABLE t").concat();
+    for object in ["INDEX public.i", "TRIGGER g ON public.part"] {
+        assert!(definition.contains(&format!("ALTER {object} DEPENDS ON EXTENSION hstore")), "{definition}");
+    }
+
+    let target = Atoll::start();
+    restore(&target, &atoll_dump(&source));
+    let dependents = "SELECT pg_describe_object(classid, objid, 0) FROM pg_depend WHERE deptype = 'x' ORDER BY 1";
+    assert_eq!(
+        rows(&mut connect(&target), dependents),
+        ["function pass()", "index i", "materialized view m", "trigger g on table part"]
+    );
+}
+
+#[test]
 #[ignore = "long tier: needs PostgreSQL 18, pgTAP and pg_partman"]
 fn published_extensions_behave_as_on_postgresql() -> io::Result<()> {
     let programs = require!(installed("ATOLL_TEST_POSTGRES18"), "PostgreSQL 18");
