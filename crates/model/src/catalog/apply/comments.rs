@@ -2,7 +2,6 @@
 //!
 //! Invariant: no comment or storage parameter outlives its object.
 
-use super::errors::unexpected_object;
 use crate::catalog::objects::object::comment_keys;
 use crate::{Catalog, ObjectId, RelationName, Result, TableProperties};
 
@@ -15,20 +14,6 @@ pub(super) fn set_comment(catalog: &mut Catalog, object: &ObjectId, text: Option
         catalog.annotations.comments.retain(|(other, _)| other != object);
         catalog.annotations.comments.extend(text.map(|text| (object.clone(), text)));
     }
-}
-
-pub(super) fn set_by_name(catalog: &mut Catalog, table: &RelationName, object: &ObjectId, text: &str) -> Result<()> {
-    let mut object = object.clone();
-    match &mut object {
-        ObjectId::Relation(id)
-        | ObjectId::Fragment(id, _)
-        | ObjectId::Index(id, _)
-        | ObjectId::Constraint(id, _)
-        | ObjectId::Trigger(id, _) => *id = catalog.table_named(table)?.id,
-        other => return Err(unexpected_object(other)),
-    }
-    set_comment(catalog, &object, Some(text.to_owned()));
-    Ok(())
 }
 
 pub(super) fn copy_comment(catalog: &mut Catalog, from: &ObjectId, to: &ObjectId) {

@@ -3,7 +3,7 @@
 use super::errors::unexpected_object;
 use super::tables::rebuild;
 use super::{comments, extensions, rename, sequences};
-use crate::{Catalog, NewSequence, ObjectCommand, ObjectId, Result, Sequence};
+use crate::{Catalog, NewSequence, ObjectCommand, ObjectId, RelationName, Result, Sequence};
 
 pub(super) fn apply_object_command(catalog: &mut Catalog, command: &ObjectCommand) -> Result<()> {
     match command {
@@ -14,7 +14,11 @@ pub(super) fn apply_object_command(catalog: &mut Catalog, command: &ObjectComman
             comments::set_comment(catalog, object, text.clone().filter(|text| !text.is_empty()));
             Ok(())
         }
-        ObjectCommand::CommentByName { table, object, text } => comments::set_by_name(catalog, table, object, text),
+        ObjectCommand::CommentByName { table, object, text } => {
+            let object = in_table(catalog, table, object)?;
+            comments::set_comment(catalog, &object, Some(text.clone()));
+            Ok(())
+        }
         ObjectCommand::CopyComments { from, to } => comments::copy_comments(catalog, from, to),
         ObjectCommand::AlterSequence(new) => {
             let NewSequence { name, start, increment, min, max, cycle, traits } = new.clone();
@@ -43,8 +47,27 @@ pub(super) fn apply_object_command(catalog: &mut Catalog, command: &ObjectComman
             extensions::set_dependency(catalog, object, *extension, *depends);
             Ok(())
         }
+        ObjectCommand::AddExtensionDependencyByName { table, object, extension } => {
+            let object = in_table(catalog, table, object)?;
+            extensions::set_dependency(catalog, &object, *extension, true);
+            Ok(())
+        }
         ObjectCommand::FinishRebuild { table, staging } => rebuild::finish_rebuild(catalog, table, staging),
     }
+}
+
+/// Replaces the ID in a reference to a table or its part with that of `table`.
+fn in_table(catalog: &Catalog, table: &RelationName, object: &ObjectId) -> Result<ObjectId> {
+    let mut object = object.clone();
+    match &mut object {
+        ObjectId::Relation(id)
+        | ObjectId::Fragment(id, _)
+        | ObjectId::Index(id, _)
+        | ObjectId::Constraint(id, _)
+        | ObjectId::Trigger(id, _) => *id = catalog.table_named(table)?.id,
+        other => return Err(unexpected_object(other)),
+    }
+    Ok(object)
 }
 
 fn remove_object(catalog: &mut Catalog, object: &ObjectId) -> Result<()> {

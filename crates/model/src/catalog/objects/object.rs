@@ -161,6 +161,15 @@ pub enum ObjectCommand {
         /// False to remove the dependency.
         depends: bool,
     },
+    /// Makes a part of a table depend on an extension. An earlier command of the statement may create the table.
+    AddExtensionDependencyByName {
+        /// The table.
+        table: RelationName,
+        /// An index or trigger. The table's ID replaces the one in it.
+        object: ObjectId,
+        /// The extension.
+        extension: RelationId,
+    },
 }
 
 /// The layout of a table after a rebuild.

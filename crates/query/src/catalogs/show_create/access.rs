@@ -1,4 +1,4 @@
-//! The statements that restore owners, privileges and comments.
+//! The statements that restore owners, privileges, comments and dependencies on extensions.
 //!
 //! Invariant: the roles must exist already, and the owner of an object becomes the grantor of all privileges on it.
 
@@ -48,6 +48,29 @@ pub(super) fn owner(cx: &Context<'_>, object: &ObjectId) -> Option<String> {
     let owner = cx.catalog.security().owner_of(ownership(cx, object)?.0);
     let (kind, name) = describe(cx, object).filter(|_| owner != BOOTSTRAP_ROLE)?;
     Some(format!("ALTER {kind} {name} OWNER TO {}", quote_identifier(owner)))
+}
+
+/// Returns the DEPENDS ON EXTENSION statements for a routine, or for a relation and its parts.
+pub(super) fn extension_dependencies(cx: &Context<'_>, id: RelationId) -> Vec<String> {
+    let catalog = cx.reader.catalog;
+    let mut all = vec![];
+    for (object, extension) in &catalog.annotations().extension_dependencies {
+        if object.root() == Some(id)
+            && !is_invalid_index(cx, object)
+            && let Some((kind, name)) = describe(cx, object)
+            && let Some(extension) = catalog.extensions().get(extension)
+        {
+            all.push(format!("ALTER {kind} {name} DEPENDS ON EXTENSION {}", quote_identifier(&extension.name)));
+        }
+    }
+    all
+}
+
+/// No statement creates an invalid index, so none may refer to it.
+fn is_invalid_index(cx: &Context<'_>, object: &ObjectId) -> bool {
+    let ObjectId::Index(id, name) = object else { return false };
+    let Some(table) = cx.catalog.tables().get(id) else { return false };
+    table.indexes.iter().any(|index| index.invalid && index.name == *name)
 }
 
 /// Returns the keys under which an object's owner and its privileges are stored. A cast has neither.

@@ -79,7 +79,9 @@ fn create(cx: &Context<'_>, id: RelationId) -> Vec<Entry> {
     let (object, relation, statements) = if let Some(ty) = cx.catalog.types().get(&id) {
         (ObjectId::Type(id), None, objects::user_type(cx, ty))
     } else if let Some(routine) = cx.catalog.routines().get(&id) {
-        (ObjectId::Routine(id), None, vec![objects::routine(cx, routine)])
+        let mut statements = vec![objects::routine(cx, routine)];
+        statements.extend(access::extension_dependencies(cx, id));
+        (ObjectId::Routine(id), None, statements)
     } else {
         (ObjectId::Relation(id), Some(id), relations::create(cx, id))
     };

@@ -61,7 +61,7 @@ pub(super) fn create(cx: &Context<'_>, id: RelationId) -> Vec<String> {
     all
 }
 
-/// Returns the statements for a relation's remaining constraints, its triggers and its policies.
+/// Returns the statements for a relation's remaining constraints, its triggers, its policies and its dependencies.
 pub(super) fn complete(cx: &Context<'_>, id: RelationId) -> Vec<String> {
     let catalog = cx.reader.catalog;
     let reader = cx.reader;
@@ -98,6 +98,7 @@ pub(super) fn complete(cx: &Context<'_>, id: RelationId) -> Vec<String> {
         let Some(action) = rules::firing_action(trigger.firing) else { continue };
         all.push(format!("ALTER TABLE {name} {action} TRIGGER {}", quote_identifier(trigger.declared_name())));
     }
+    all.extend(super::access::extension_dependencies(cx, id));
     all
 }
 

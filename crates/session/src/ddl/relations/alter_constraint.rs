@@ -85,6 +85,7 @@ pub(super) fn add(
     index_constraint::warn_of_immediate_primary_key(syntax, bound);
     let mut preview = CatalogPreview::new(binder, bound);
     let mut index_comment = None;
+    let mut index_dependencies = vec![];
     let resolved = if let ConstraintKind::PrimaryKey(key) | ConstraintKind::Unique(key) = &syntax.kind
         && let Some(existing) = &key.existing_index
     {
@@ -92,8 +93,12 @@ pub(super) fn add(
         let deferral = table_constraint::deferral(syntax.attributes);
         let definition = partition_member::definition_of(table, existing);
         let index = index_constraint::take_existing(table, fragment, existing, definition, name, deferral, bound)?;
-        let text = binder.catalog.objects().comment_on(&ObjectId::Index(table.id, existing.to_string()));
+        let old = ObjectId::Index(table.id, existing.to_string());
+        let text = binder.catalog.objects().comment_on(&old);
         index_comment = index.name.clone().zip(text.map(str::to_owned));
+        for extension in binder.catalog.annotations().extensions_of(&old) {
+            index_dependencies.extend(index.name.clone().map(|name| (name, extension)));
+        }
         if matches!(syntax.kind, ConstraintKind::PrimaryKey(_)) {
             Some(index_constraint::primary_key(index))
         } else if deferral.is_never() && fragment.is_none() {
@@ -121,6 +126,10 @@ pub(super) fn add(
             object: ObjectId::Index(table.id, name),
             text,
         });
+    }
+    for (name, extension) in index_dependencies {
+        let object = ObjectId::Index(table.id, name);
+        bound.object(ObjectCommand::AddExtensionDependencyByName { table: table.name.clone(), object, extension });
     }
     if syntax.attributes.no_inherit && matches!(syntax.kind, ConstraintKind::Check(_)) {
         let name = table.name.clone();

@@ -1,5 +1,5 @@
-//! Lets a relation keep its OIDs, orders of columns, comments and privileges when ATTACH or DETACH replaces its
-//! definition, and warns of what a partition cannot keep.
+//! Lets a relation keep its OIDs, orders of columns, comments, dependencies on extensions and privileges when ATTACH or
+//! DETACH replaces its definition, and warns of what a partition cannot keep.
 //!
 //! Invariant: no role gains a privilege that it lacked before the statement.
 
@@ -27,9 +27,9 @@ pub(super) fn partition(source: &Table, position: Option<usize>, target: &Relati
     }
 }
 
-/// Restores the comments that `source` and its parts have lost by moving to `target`. `name` is the attached or
-/// detached relation, and `after` is the catalog that has `target`.
-pub(super) fn comments(
+/// Restores the comments and the dependencies on extensions that `source` and its parts have lost by moving to
+/// `target`. `name` is the attached or detached relation, and `after` is the catalog that has `target`.
+pub(super) fn annotations(
     before: &Catalog,
     after: &Catalog,
     source: &Table,
@@ -45,6 +45,15 @@ pub(super) fn comments(
             && let Some(object) = successor(before, after, object, target, name)
         {
             bound.object(ObjectCommand::CommentByName { table: target.name.clone(), object, text: text.to_owned() });
+        }
+    }
+    for (object, extension) in &before.annotations().extension_dependencies {
+        if object.parent() == Some(source.id)
+            && !after.objects().contains(object)
+            && let Some(object) = successor(before, after, object, target, name)
+        {
+            let table = target.name.clone();
+            bound.object(ObjectCommand::AddExtensionDependencyByName { table, object, extension: *extension });
         }
     }
 }

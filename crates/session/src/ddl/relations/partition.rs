@@ -134,7 +134,7 @@ pub(super) fn attach(
     }
     let indexes = add_members(&preview.after(bound)?, child, is_own, &table.name, Some(&name), Rows::Kept, bound)?;
     let (after, attached) = preview.table_after(bound, &table.name)?;
-    carry_over::comments(catalog, after.catalog, child, attached, &name, bound);
+    carry_over::annotations(catalog, after.catalog, child, attached, &name, bound);
     // Columns belong to the table, so a NOT NULL of only the partition becomes a CHECK constraint. It comes last,
     // so that it takes no name of a declared constraint.
     for own in column::visible(child).filter(|own| own.not_null) {
@@ -431,7 +431,7 @@ pub(super) fn detach(
     };
     let indexes = add_members(&preview.after(bound)?, table, applies, &name, None, Rows::Kept, bound)?;
     let (after, detached) = preview.table_after(bound, &name)?;
-    carry_over::comments(catalog, after.catalog, table, detached, &name, bound);
+    carry_over::annotations(catalog, after.catalog, table, detached, &name, bound);
     if is_transferred {
         steps.carry_indexes(catalog, table, &target, &indexes, bound);
     }
