@@ -1,5 +1,5 @@
-//! Hides the properties of an input (ordering, constants, equivalent columns) that do not hold for the output of its
-//! parent node.
+//! Hides the properties of an input (ordering, constants, equivalent columns, unique keys) that do not hold for the
+//! output of its parent node.
 //!
 //! DataFusion 56 takes a join's output to be sorted like its second input, and then like its first. That is wrong if
 //! rows of the second input have equal keys, because the order of the first input restarts for each of them.
@@ -11,10 +11,11 @@
 
 use datafusion_common::config::ConfigOptions;
 use datafusion_common::tree_node::{Transformed, TransformedResult, TreeNode, TreeNodeRecursion};
-use datafusion_common::{JoinType, Result, ScalarValue, Statistics};
+use datafusion_common::{Constraints, JoinType, Result, ScalarValue, Statistics};
 use datafusion_execution::{SendableRecordBatchStream, TaskContext};
 use datafusion_physical_expr::{AcrossPartitions, ConstExpr, EquivalenceProperties, PhysicalExpr};
 use datafusion_physical_optimizer::PhysicalOptimizerRule;
+use datafusion_physical_plan::aggregates::{AggregateExec, AggregateOutputMode};
 use datafusion_physical_plan::execution_plan::{CardinalityEffect, LimitBehavior};
 use datafusion_physical_plan::filter::FilterExec;
 use datafusion_physical_plan::filter_pushdown::{
@@ -33,10 +34,11 @@ use std::sync::Arc;
 #[derive(Clone, Copy, Debug)]
 enum HiddenProperties {
     Order,
+    UniqueKeys,
     Everything,
 }
 
-/// The rule that hides invalid input properties. It must run directly after join selection, before any rule that uses
+/// The rule that hides invalid input properties. It must run after join selection, and before any rule that relies on
 /// the properties.
 #[derive(Debug)]
 pub(super) struct HideInputProperties;
@@ -44,9 +46,9 @@ pub(super) struct HideInputProperties;
 impl PhysicalOptimizerRule for HideInputProperties {
     fn optimize(&self, plan: Arc<dyn ExecutionPlan>, _: &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>> {
         plan.transform_up(|node| {
-            if has_zero_as_constant(&node) {
-                let hidden: Arc<dyn ExecutionPlan> = Arc::new(InputExec::new(node, HiddenProperties::Everything));
-                return Ok(Transformed::yes(hidden));
+            if let Some(hidden) = own_properties_to_hide(&node) {
+                let wrapped: Arc<dyn ExecutionPlan> = Arc::new(InputExec::new(node, hidden));
+                return Ok(Transformed::yes(wrapped));
             }
             let hidden = properties_to_hide(&node);
             if hidden.iter().all(Option::is_none) {
@@ -69,6 +71,23 @@ impl PhysicalOptimizerRule for HideInputProperties {
     fn schema_check(&self) -> bool {
         true
     }
+}
+
+/// Returns the properties that a node must not report to any parent.
+fn own_properties_to_hide(node: &Arc<dyn ExecutionPlan>) -> Option<HiddenProperties> {
+    if has_zero_as_constant(node) {
+        Some(HiddenProperties::Everything)
+    } else {
+        has_unique_keys(node).then_some(HiddenProperties::UniqueKeys)
+    }
+}
+
+/// Returns true for an aggregate that declares its grouping keys unique. Above a projection, DataFusion 56 takes the
+/// columns at the same positions to be unique, whichever they are. It then ignores the sort keys that follow them.
+fn has_unique_keys(node: &Arc<dyn ExecutionPlan>) -> bool {
+    node.downcast_ref::<AggregateExec>().is_some_and(|aggregate| {
+        aggregate.mode().output_mode() == AggregateOutputMode::Final && !aggregate.group_expr().is_empty()
+    })
 }
 
 /// Returns true for a filter after which DataFusion 56 takes a float to be the constant 0. The column can also hold -0,
@@ -107,6 +126,7 @@ impl InputExec {
         let mut equivalence = input.properties().eq_properties.clone();
         match hidden {
             HiddenProperties::Order => equivalence.clear_orderings(),
+            HiddenProperties::UniqueKeys => equivalence = equivalence.with_constraints(Constraints::default()),
             HiddenProperties::Everything => equivalence = EquivalenceProperties::new(input.schema()),
         }
         let properties = PlanProperties::clone(input.properties()).with_eq_properties(equivalence);
@@ -135,7 +155,7 @@ impl ExecutionPlan for InputExec {
     }
 
     fn maintains_input_order(&self) -> Vec<bool> {
-        vec![false]
+        vec![matches!(self.hidden, HiddenProperties::UniqueKeys)]
     }
 
     fn benefits_from_input_partitioning(&self) -> Vec<bool> {

@@ -21,6 +21,7 @@ use datafusion_physical_optimizer::PhysicalOptimizerRule;
 use datafusion_physical_optimizer::eliminate_constant_join::EliminateConstantJoin;
 use datafusion_physical_optimizer::filter_pushdown::FilterPushdown;
 use datafusion_physical_optimizer::join_selection::JoinSelection;
+use datafusion_physical_optimizer::limited_distinct_aggregation::LimitedDistinctAggregation;
 use datafusion_physical_optimizer::optimizer::PhysicalOptimizer;
 use datafusion_physical_optimizer::projection_pushdown::ProjectionPushdown;
 use datafusion_physical_optimizer::topk_aggregation::TopKAggregation;
@@ -32,13 +33,15 @@ use datafusion_physical_plan::{ExecutionPlan, replace_children_if_necessary};
 use std::collections::HashSet;
 use std::sync::Arc;
 
+type Rule = Arc<dyn PhysicalOptimizerRule + Send + Sync>;
+
 /// Returns DataFusion's physical rules, with the safe variants in place of the originals, and `HideInputProperties`
 /// added.
-pub(super) fn rules(reads_many_rows: bool) -> Vec<Arc<dyn PhysicalOptimizerRule + Send + Sync>> {
+pub(super) fn rules(reads_many_rows: bool) -> Vec<Rule> {
     let post = FilterPushdown::new_post_optimization();
     let before = FilterPushdown::new().name().to_owned();
     let after = post.name().to_owned();
-    let safe: Arc<dyn PhysicalOptimizerRule + Send + Sync> = Arc::new(SafeFilterPushdown(post));
+    let safe: Rule = Arc::new(SafeFilterPushdown(post));
     let mut rules = PhysicalOptimizer::new().rules;
     // This rule would call functions during planning, and create filters that the logical rules have not normalized.
     rules.retain(|rule| rule.name() != EliminateConstantJoin::new().name());
@@ -57,12 +60,15 @@ pub(super) fn rules(reads_many_rows: bool) -> Vec<Arc<dyn PhysicalOptimizerRule 
     for rule in rules.iter_mut().filter(|r| r.name() == top_groups.name()) {
         *rule = Arc::new(SafeTopKAggregation(TopKAggregation::new()));
     }
-    let join_selection = JoinSelection::new();
-    let insert_position =
-        rules.iter().position(|r| r.name() == join_selection.name()).map_or(0, |position| position + 1);
-    rules.insert(insert_position, Arc::new(HideInputProperties));
-    rules.insert(insert_position, Arc::new(super::scan::ScanPushdown { reads_many_rows }));
+    insert_after(&mut rules, JoinSelection::new().name(), Arc::new(super::scan::ScanPushdown { reads_many_rows }));
+    // That rule finds only an aggregate that is directly below its limit.
+    insert_after(&mut rules, LimitedDistinctAggregation::new().name(), Arc::new(HideInputProperties));
     rules
+}
+
+fn insert_after(rules: &mut Vec<Rule>, name: &str, rule: Rule) {
+    let position = rules.iter().position(|own| own.name() == name).map_or(0, |position| position + 1);
+    rules.insert(position, rule);
 }
 
 #[derive(Debug)]

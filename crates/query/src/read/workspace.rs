@@ -7,6 +7,7 @@ use super::error::map_error;
 use super::operators::{self, QueryPool, RolePool};
 use super::physical;
 use super::plan_work::PlanWork;
+use super::properties::InputExec;
 use super::row_spill::SpoolFiles;
 use super::size::reads_few_rows;
 use super::transport::registry::TaskRegistry;
@@ -264,6 +265,7 @@ impl MemoryPool for Reservation {
 
 /// Returns the plan's LIMIT, if it has one.
 fn plan_limit(plan: &Arc<dyn ExecutionPlan>) -> Option<usize> {
-    let input_limit = || plan.downcast_ref::<ProjectionExec>().and_then(|projection| plan_limit(projection.input()));
-    plan.fetch().or_else(input_limit)
+    let input = plan.downcast_ref::<ProjectionExec>().map(ProjectionExec::input);
+    let input = input.or_else(|| plan.downcast_ref::<InputExec>().map(InputExec::input));
+    plan.fetch().or_else(|| input.and_then(plan_limit))
 }
