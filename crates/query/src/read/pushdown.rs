@@ -18,6 +18,7 @@ use datafusion_common::config::ConfigOptions;
 use datafusion_common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
 use datafusion_physical_expr::projection::ProjectionExprs;
 use datafusion_physical_optimizer::PhysicalOptimizerRule;
+use datafusion_physical_optimizer::aggregate_statistics::AggregateStatistics;
 use datafusion_physical_optimizer::eliminate_constant_join::EliminateConstantJoin;
 use datafusion_physical_optimizer::filter_pushdown::FilterPushdown;
 use datafusion_physical_optimizer::join_selection::JoinSelection;
@@ -45,6 +46,9 @@ pub(super) fn rules(reads_many_rows: bool) -> Vec<Rule> {
     let mut rules = PhysicalOptimizer::new().rules;
     // This rule would call functions during planning, and create filters that the logical rules have not normalized.
     rules.retain(|rule| rule.name() != EliminateConstantJoin::new().name());
+    // This rule answers `sum` and `count` from statistics that claim to be exact, as a sum still does after a join has
+    // repeated its rows. Scans have only estimates, so the rule would rarely save work.
+    rules.retain(|rule| rule.name() != AggregateStatistics::new().name());
     // DataFusion runs filter pushdown twice. Remove the first pass, in which fragment scans accept no predicates.
     rules.retain(|rule| rule.name() != before || rule.name() == after);
     for rule in rules.iter_mut().filter(|r| r.name() == after) {

@@ -15,7 +15,7 @@ use datafusion_expr::function::{AccumulatorArgs, StateFieldsArgs};
 use datafusion_expr::utils::AggregateOrderSensitivity;
 use datafusion_expr::{
     Accumulator, AggregateUDF, AggregateUDFImpl, EmitTo, GroupsAccumulator, ReversedUDAF, SetMonotonicity, Signature,
-    StatisticsArgs, Volatility,
+    Volatility,
 };
 use datafusion_functions_aggregate::sum::sum_udaf;
 use std::sync::{Arc, LazyLock};
@@ -210,10 +210,6 @@ impl AggregateUDFImpl for ExactSum {
 
     fn reverse_expr(&self) -> ReversedUDAF {
         ReversedUDAF::Identical
-    }
-
-    fn value_from_stats(&self, args: &StatisticsArgs) -> Option<ScalarValue> {
-        self.inner.value_from_stats(args)
     }
 
     fn default_value(&self, ty: &DataType) -> Result<ScalarValue> {
