@@ -170,6 +170,26 @@ fn unusable_files_are_refused_by_name() -> io::Result<()> {
     Ok(())
 }
 
+/// Every update of pgTAP to 1.3.1 or later passes through such a script.
+#[test]
+fn a_script_can_do_without_an_optional_c_function() -> io::Result<()> {
+    let share = Share::empty()?;
+    let native = "CREATE FUNCTION answer() RETURNS int AS 'missing' LANGUAGE C";
+    let fallback = "CREATE FUNCTION answer() RETURNS int RETURN 42";
+    let handled = format!("DO $$ BEGIN {native}; EXCEPTION WHEN undefined_file THEN {fallback}; END $$");
+    share.write("optional.control", b"default_version = handled")?;
+    share.write("optional--handled.sql", handled.as_bytes())?;
+    share.write("optional--unhandled.sql", format!("DO $$ BEGIN {native}; END $$").as_bytes())?;
+    let atoll = share.atoll()?;
+    let mut client = connect(&atoll);
+    let error = expect_sql_error(&mut client, "CREATE EXTENSION optional VERSION unhandled");
+    assert!(error.0 == "58P01" && error.1.contains("extension \"optional\" needs language C"), "{error:?}");
+    assert_eq!(expect_sql_error(&mut client, native).0, "0A000");
+    run(&mut client, "CREATE EXTENSION optional");
+    assert_eq!(rows(&mut client, "SELECT answer()"), ["42"]);
+    Ok(())
+}
+
 #[test]
 fn concurrent_objects_do_not_become_members() -> io::Result<()> {
     let share = Share::empty()?;
