@@ -2,6 +2,7 @@
 //!
 //! Invariant: a name that replaces a placeholder stays one name, even within a string or a function's body.
 
+use crate::ddl::extension::needs_c;
 use crate::ddl::select_into;
 use crate::statement::Script;
 use atoll_model::text::check_text;
@@ -73,7 +74,8 @@ pub(super) fn parse(extension: &str, file: String, text: String) -> Result<Scrip
         let offset = script.text.char_indices().nth(position.saturating_sub(1)).map_or(script.text.len(), |at| at.0);
         // The statements that declare types and operator classes for C functions have no syntax tree.
         if error.kind() == ErrorKind::NotSupported && mentions_c(&script.text) {
-            return script.locate(needs_c(extension).detail(format!("{}.", error.message())), offset);
+            let refusal = needs_c(ErrorKind::NotSupported, extension).detail(format!("{}.", error.message()));
+            return script.locate(refusal, offset);
         }
         script.locate(error, offset)
     })?;
@@ -92,7 +94,8 @@ fn check(extension: &str, statement: &Statement) -> Result<()> {
             Err(Error::unsupported("transaction control statements are not allowed within an extension script"))
         }
         Statement::CreateFunction(create) if create.options.iter().any(is_native) => {
-            Err(needs_c(extension).detail(format!("Function {} is written in C.", create.name)))
+            Err(needs_c(ErrorKind::NotSupported, extension)
+                .detail(format!("Function {} is written in C.", create.name)))
         }
         _ => Ok(()),
     }
@@ -102,11 +105,6 @@ fn mentions_c(text: &str) -> bool {
     let words = text.split(|character: char| !character.is_ascii_alphanumeric()).filter(|word| !word.is_empty());
     let mut pairs = words.clone().zip(words.skip(1));
     pairs.any(|(first, second)| first.eq_ignore_ascii_case("language") && second.eq_ignore_ascii_case("c"))
-}
-
-fn needs_c(extension: &str) -> Error {
-    Error::unsupported(format!("extension \"{extension}\" needs language C, which is not supported"))
-        .hint("Only extensions that are written in SQL and PL/pgSQL can be installed from files.")
 }
 
 #[cfg(test)]

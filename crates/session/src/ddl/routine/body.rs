@@ -6,6 +6,7 @@
 use super::errors::invalid;
 use crate::ddl::Binder;
 use crate::ddl::clauses::stored;
+use crate::ddl::extension::needs_c;
 use atoll_model::{CatalogCommand, Error, ErrorKind, Result, Routine, RoutineBody};
 use atoll_query::routines::{self, Code};
 use atoll_query::schema::{CatalogSchema, Definitions};
@@ -26,6 +27,20 @@ pub(crate) fn body_in(language: &str, code: &str) -> Result<RoutineBody> {
         _ => Err(Error::new(ErrorKind::UndefinedObject, format!("language \"{language}\" does not exist"))),
     }
     .map_err(|error| error.hint("The available languages are sql and plpgsql."))
+}
+
+/// Rejects a C function that a script creates from a DO block or a routine. The error is PostgreSQL's for a missing
+/// library, because a script such as pgTAP's handles that one and continues without the function.
+pub(super) fn check_script_needs_no_library(binder: &Binder<'_>, create: &CreateFunction) -> Result<()> {
+    let is_c = |option: &FunctionOption| matches!(option, FunctionOption::Language(name) if name == "c");
+    if let Some(id) = binder.script_of
+        && let Some(extension) = binder.catalog.extensions().get(&id)
+        && create.options.iter().any(is_c)
+    {
+        let detail = format!("Function {} is written in C.", create.name);
+        return Err(needs_c(ErrorKind::UndefinedFile, &extension.name).detail(detail));
+    }
+    Ok(())
 }
 
 pub(super) fn as_written(create: &CreateFunction) -> Result<RoutineBody> {

@@ -67,6 +67,7 @@ pub(super) fn bind(statement: &Statement, binder: &Binder<'_>) -> Result<Option<
 fn create_function(binder: &Binder<'_>, create: &CreateFunction) -> Result<Routine> {
     let kind = if create.procedure { RoutineKind::Procedure } else { RoutineKind::Function };
     let name = binder.new_name(&create.name)?;
+    body::check_script_needs_no_library(binder, create)?;
     let void = TypeRef::new(TypeId::VOID.oid());
     let mut routine = Routine::new(name, kind, void, body::as_written(create)?);
     signature::add_parameters(binder, &mut routine, &create.parameters)?;
