@@ -513,3 +513,28 @@ async fn ownership_errors_name_the_kind_of_object() -> TestResult {
     }
     Ok(())
 }
+
+/// pg_partman's `inherit_privileges` revokes from each new partition what its table does not grant.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn revoking_from_a_partition_what_its_table_does_not_grant_is_accepted() -> TestResult {
+    let fixture = TestServer::new().await?;
+    let mut atoll = fixture.session("atoll").await?;
+    atoll
+        .run(
+            "CREATE ROLE bob LOGIN;
+             CREATE TABLE t (id int, n int) PARTITION BY LIST (id); CREATE TABLE part PARTITION OF t FOR VALUES IN (1);
+             INSERT INTO t VALUES (1, 10);
+             GRANT SELECT, UPDATE (n) ON t TO bob; GRANT INSERT ON t TO PUBLIC",
+        )
+        .await?;
+    atoll.run("REVOKE INSERT, DELETE, TRUNCATE ON part FROM bob CASCADE").await?;
+    atoll.run("REVOKE SELECT ON part FROM PUBLIC").await?;
+    // These statements would have an effect.
+    assert_eq!(atoll.error_sqlstate("REVOKE SELECT, DELETE ON part FROM bob").await, "0A000");
+    assert_eq!(atoll.error_sqlstate("REVOKE UPDATE ON part FROM bob").await, "0A000");
+    assert_eq!(atoll.error_sqlstate("REVOKE INSERT ON part FROM bob, PUBLIC").await, "0A000");
+    assert_eq!(atoll.error_sqlstate("REVOKE DELETE ON part FROM missing").await, "42704");
+    let mut bob = fixture.session("bob").await?;
+    assert_eq!(bob.run("SELECT n FROM part").await?, ["10"]);
+    Ok(())
+}
