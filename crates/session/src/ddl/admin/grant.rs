@@ -242,7 +242,7 @@ fn resolve_targets(binder: &Binder<'_>, grant: &tree::Grant, bound: &mut BoundDd
 }
 
 /// Returns true for a grant of what every role has anyway, on an object that is not in the catalog. The same
-/// goes for what a partition has through its table.
+/// goes for what a partition has through its table, and for revoking what it does not have.
 fn is_skipped(
     binder: &Binder<'_>,
     grant: &tree::Grant,
@@ -253,6 +253,7 @@ fn is_skipped(
     let ObjectName::Plain(qualified @ QualifiedName { name, .. }) = name else { return false };
     let grants = |only: &str| grant.privileges.iter().all(|privilege| privilege.name.as_deref() == Some(only));
     match kind {
+        ObjectKind::Table if grant.change.revoke => is_absent_from_table(binder, grant, qualified),
         _ if grant.change.revoke || grant.change.with_option => false,
         ObjectKind::Table if is_granted_on_table(binder, grant, qualified) => {
             bound.notice("00000", format!("partition \"{name}\" has these privileges through its table, skipping"));
@@ -283,6 +284,24 @@ fn is_granted_on_table(binder: &Binder<'_>, grant: &tree::Grant, name: &Qualifie
         |role| catalog.security().privileges_of(grantee(role, binder.identity).as_deref().unwrap_or("public"), table);
     ownership::owns(binder, table)
         && requested.is_ok_and(|requested| change.grantees.iter().map(held).all(|own| own.contains(requested)))
+}
+
+/// Returns true if the name is that of a partition, and neither its table nor a column grants any of the privileges to
+/// the grantees. pg_partman revokes those from each new partition.
+fn is_absent_from_table(binder: &Binder<'_>, grant: &tree::Grant, name: &QualifiedName) -> bool {
+    let catalog = binder.catalog;
+    let Some((table, _)) = binder.relation_name(name).ok().and_then(|name| catalog.fragment(name)) else {
+        return false;
+    };
+    let whole = Securable::Relation(table.id);
+    let change = &grant.change;
+    let applicable = catalog.security().applicable_privileges(whole);
+    let Ok(requested) = parse_privileges(&grant.privileges, applicable, "relation", change) else { return false };
+    let grantees: Vec<Option<String>> = change.grantees.iter().map(|role| grantee(role, binder.identity)).collect();
+    let objects = catalog.access().granted_columns(table.id).chain([whole]);
+    let mut entries = objects.flat_map(|object| catalog.security().effective_acl(object));
+    ownership::owns(binder, whole)
+        && entries.all(|own| !grantees.contains(&own.grantee) || own.privileges.intersection(requested).is_empty())
 }
 
 fn all_of_class(binder: &Binder<'_>, class: ObjectClass, schemas: &[SchemaId]) -> Vec<Securable> {
