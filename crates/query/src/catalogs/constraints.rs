@@ -185,8 +185,8 @@ pub(super) fn columns(cx: &Context<'_>, constraint: &ConstraintEntry<'_>) -> Vec
         ConstraintKind::Index(index) => list(index.definition.keys.iter().filter_map(IndexKey::column).copied()),
         ConstraintKind::Foreign(key) => key.columns.clone(),
         ConstraintKind::Check(check) => {
-            let used = texts::dependencies(cx.reader.relations, &constraint.object(), &[&check.expression]);
-            list(used.into_iter().filter_map(|object| match object {
+            let used = texts::condition_dependencies(cx.reader, &constraint.object(), &check.expression);
+            list(used.into_iter().flatten().filter_map(|object| match object {
                 ObjectId::Column(table, column) if table == constraint.owner.table.id => Some(column),
                 _ => None,
             }))

@@ -3,7 +3,7 @@
 //! Invariant: an address without an object has no description.
 
 use super::addresses::{Address, class};
-use super::members::{ConstraintEntry, IndexEntry};
+use super::members::{ConstraintEntry, IndexEntry, TriggerEntry};
 use super::{Reader, auxiliaries, lookup};
 use atoll_model::{ObjectId, RelationId};
 use atoll_sql::catalog::TypeId;
@@ -31,12 +31,15 @@ pub(super) fn describe(reader: &Reader<'_>, address: Address) -> Option<String> 
         class::CONSTRAINT if let Some(constraint) = ConstraintEntry::find(catalog, oid) => {
             format!("constraint {} on {}", constraint.name, relation(reader, constraint.owner.oid())?)
         }
+        class::TRIGGER => {
+            let entry = TriggerEntry::find(catalog, oid)?;
+            format!("trigger {} on {}", entry.trigger.declared_name(), relation(reader, entry.relation)?)
+        }
         _ => match address.object(catalog)? {
             ObjectId::Column(id, column) => {
                 format!("column {} of {}", catalog.objects().column_name(id, column)?, relation(reader, oid)?)
             }
             ObjectId::Constraint(_, name) => format!("constraint {name}"),
-            ObjectId::Trigger(id, name) => format!("trigger {name} on {}", relation(reader, id.0)?),
             ObjectId::Policy(id, name) => format!("policy {name} on {}", relation(reader, id.0)?),
             ObjectId::Extension(id) => format!("extension {}", catalog.extensions().get(&id)?.name),
             ObjectId::Auxiliary(id) => {

@@ -209,10 +209,23 @@ pub(crate) fn show_nth(reader: &Reader<'_>, object: &ObjectId, index: usize, tex
 
 /// Like [`show`], for the condition of an index or CHECK constraint, which may belong to one partition.
 pub(crate) fn show_condition(reader: &Reader<'_>, object: &ObjectId, text: &str, pretty: bool) -> Option<String> {
-    let (ObjectId::Index(id, name) | ObjectId::Constraint(id, name)) = object else { return None };
-    let guards = reader.catalog.tables().get(id)?.partition_member(name).map_or(0, |member| member.guards);
+    let guards = guard_count(reader.catalog, object)?;
     let Ok(stored) = StoredText::new(reader.relations, object, 0, text) else { return Some(text.to_owned()) };
     Some(stored.without_guards(guards)?.display(reader, pretty).unwrap_or_else(|_| text.to_owned()))
+}
+
+/// Like [`dependencies`], for the condition that [`show_condition`] prints.
+pub(crate) fn condition_dependencies(reader: &Reader<'_>, object: &ObjectId, text: &str) -> Option<Vec<ObjectId>> {
+    let guards = guard_count(reader.catalog, object)?;
+    let stored = StoredText::new(reader.relations, object, 0, text).ok()?.without_guards(guards)?;
+    let (_, found) = stored.translate(&stored.source).ok()?;
+    Some(distinct_others(found, object))
+}
+
+/// Returns the number of operands that limit the condition of a table's index or CHECK constraint to one partition.
+fn guard_count(catalog: &Catalog, object: &ObjectId) -> Option<usize> {
+    let (ObjectId::Index(id, name) | ObjectId::Constraint(id, name)) = object else { return None };
+    Some(catalog.tables().get(id)?.partition_member(name).map_or(0, |member| member.guards))
 }
 
 /// Returns the objects that the texts of `object` refer to, in order of appearance.
@@ -226,6 +239,11 @@ pub(crate) fn dependencies(relations: &dyn Relations, object: &ObjectId, texts: 
             }
         }
     }
+    distinct_others(found, object)
+}
+
+/// Removes repetitions, and `object` itself.
+fn distinct_others(mut found: Vec<ObjectId>, object: &ObjectId) -> Vec<ObjectId> {
     let mut seen = std::collections::HashSet::from([object.clone()]);
     found.retain(|object| seen.insert(object.clone()));
     found
