@@ -6,6 +6,7 @@
 //! |---|---|
 //! | The rows that a waiting statement has locked so far | A step that depends on them is skipped |
 //! | Whether such a statement fails before or after its wait | It must fail on both servers in the end |
+//! | Whether its transaction has thus released its locks | A wait for those locks ends the comparison |
 //! | The victim of a deadlock | The reference cancels the statement that the subject has chosen |
 //! | Failures in `SERIALIZABLE` | The reference runs in `REPEATABLE READ`, and fails where the subject may and does |
 //! | The order in which several waiters continue | A mismatch that it can explain ends the comparison |
@@ -30,7 +31,7 @@ const ROLLBACK_PAUSE: Duration = Duration::from_millis(500);
 /// Why a comparison has ended early.
 #[derive(Debug)]
 pub enum Stop {
-    /// The servers differ after a race among several waiters.
+    /// The servers differ in an outcome that PostgreSQL leaves open.
     Undetermined,
     Documented(&'static Difference),
     Failure(Mismatch),
@@ -317,6 +318,7 @@ impl Lockstep<'_> {
         match difference.filter(|_| !is_internal_error) {
             Some(difference) if difference.is_harmless => Ok(Some(difference)),
             Some(difference) => Err(Stop::Documented(difference)),
+            None if !is_internal_error && self.waits_for_late_failure(event) => Err(Stop::Undetermined),
             None => Err(Stop::Failure(Mismatch::between(
                 event.statement.command(),
                 &event.statement.to_string(),
@@ -324,6 +326,20 @@ impl Lockstep<'_> {
                 event.subject.as_ref(),
             ))),
         }
+    }
+
+    /// Returns true if a statement waits on only one server, where another transaction that may have its locks has yet
+    /// to fail.
+    fn waits_for_late_failure(&self, waiter: &Event) -> bool {
+        let shares_locks = |own: &Event| !own.footprint.locked.is_disjoint(&waiter.footprint.locked);
+        let fails_late = |holder: &Event| {
+            let early_error = if waiter.subject.is_none() { holder.reference_error() } else { holder.subject_error() };
+            holder.time != waiter.time
+                && holder.is_half_finished()
+                && early_error.is_some()
+                && self.history.transaction(holder.transaction).any(shares_locks)
+        };
+        waiter.is_half_finished() && self.unfinished().any(fails_late)
     }
 }
 
