@@ -3,7 +3,8 @@
 //!
 //! Each chunk of a slice locks, reads and writes its rows as it would alone, and the slice commits atomically. Only the
 //! locks last longer. A slice therefore rolls back as soon as a transaction on any node waits for it, so that writers
-//! wait no longer than for a single chunk. Rows that are busy thus pass through the journal.
+//! wait no longer than for a single chunk. Rows that are busy thus pass through the journal. `NOWAIT` and
+//! `SKIP LOCKED` do not wait, so they find the rows locked for the whole slice.
 //!
 //! Invariant: single chunks follow every slice that was not ingested, so a copy advances even if no slice succeeds.
 
@@ -12,7 +13,7 @@ use crate::shared::context::NodeContext;
 use crate::shared::serving::maintenance_options;
 use crate::transaction::Txn;
 use atoll_model::{Result, SiteId, probes};
-use atoll_ports::cluster::CommitControl as _;
+use atoll_ports::cluster::{CommitControl as _, Release};
 use atoll_ports::task::{self, delay_point};
 use std::sync::Arc;
 use std::time::Duration;
@@ -154,7 +155,9 @@ impl SliceSizer {
         let catalog = node.catalog.latest();
         let is_embedded = targets.into_iter().all(|site| catalog.sites().is_stored_embedded(site));
         let bytes = node.sites.hosts.copy_limiter.bytes_in(MAX_RATE_PAUSE).min(MAX_SLICE_BYTES);
-        let is_due = is_embedded && self.pending_bytes == 0 && bytes >= MIN_SLICE_BYTES;
+        // A store of release 0.5.0 keeps the locks of a large transaction in memory, or locks whole ranges.
+        let can_ingest = is_embedded && node.role.all_nodes_run(Release::V0_6);
+        let is_due = can_ingest && self.pending_bytes == 0 && bytes >= MIN_SLICE_BYTES;
         is_due.then_some(SliceSize { rows: self.rows, bytes })
     }
 

@@ -119,10 +119,17 @@ impl DeadlockDetector<'_> {
         others.any(|waiter| waiter.table_blockers.contains(&txn) || waiter.blocked_by.iter().any(is_held))
     }
 
-    /// Like [`Self::is_blocking`], for the transactions of all nodes that respond.
+    /// Like [`Self::is_blocking`], for the transactions of all nodes that respond. It queries only the sites of `txn`.
     pub(crate) async fn is_blocking_on_any_node(&self, txn: u64) -> bool {
         let me = (self.coordinator.me(), self.active.principal_of(txn));
-        self.all_waits().await.locks.iter().any(|(waiter, holder)| *holder == me && *waiter != me)
+        let mut graph =
+            WaitForGraph { waits: self.local_waits(), cluster_locks: self.local_cluster_locks(), site_waits: vec![] };
+        self.add_remote_waits(&mut graph, None).await;
+        let own_waits = graph.waits.iter().filter(|waits| waits.txn == me);
+        let participants: BTreeSet<ParticipantId> = own_waits.flat_map(TxnWaits::participants).collect();
+        graph.site_waits = self.waits_at_sites(participants.into_iter()).await;
+        let blockers = graph.blockers();
+        graph.waits.iter().any(|waits| waits.txn != me && blockers(waits.txn).contains(&me))
     }
 
     /// Returns the cluster-wide locks that this node's transactions hold and wait for.

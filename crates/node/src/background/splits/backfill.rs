@@ -110,6 +110,11 @@ enum TaskStep {
 }
 
 impl TaskStep {
+    /// Returns the step for rows that were skipped, if there are any.
+    fn for_skipped(table: RelationId, fragment_index: usize, keys: Vec<Key>) -> Option<TaskStep> {
+        (!keys.is_empty()).then_some(TaskStep::CopyLocked { table, fragment_index, keys })
+    }
+
     fn is_copy(&self) -> bool {
         matches!(self, TaskStep::Copy { .. } | TaskStep::CopySlice(_) | TaskStep::CopyLocked { .. })
     }
@@ -366,10 +371,12 @@ impl RepartitionTask {
                 let skipped =
                     self.copy_keys(&manager.node, *table, *fragment_index, first.to_vec(), LockWait::Wait).await?;
                 costly_invariant!(skipped.is_none(), "a lock request that waits skips no row");
-                self.copy_keys(&manager.node, *table, *fragment_index, rest.to_vec(), LockWait::SkipLocked)
-                    .await?
-                    .into_iter()
-                    .collect()
+                // A slice can skip more rows than a chunk may lock.
+                let (chunk, later) = rest.split_at(rest.len().min(self.chunk_rows(sizer)));
+                let skipped = self
+                    .copy_keys(&manager.node, *table, *fragment_index, chunk.to_vec(), LockWait::SkipLocked)
+                    .await?;
+                skipped.into_iter().chain(TaskStep::for_skipped(*table, *fragment_index, later.to_vec())).collect()
             }
             Some(TaskStep::Verify(table)) => {
                 invariant!(!self.steps.iter().any(TaskStep::is_copy), "all rows are copied before the verification");
@@ -515,9 +522,7 @@ impl RepartitionTask {
             skipped.extend(locked_keys);
             slice.pause().await;
         }
-        let step =
-            (!skipped.is_empty()).then_some(TaskStep::CopyLocked { table: table.id, fragment_index, keys: skipped });
-        Ok(Some((size, step)))
+        Ok(Some((size, TaskStep::for_skipped(table.id, fragment_index, skipped))))
     }
 
     /// Copies the rows with the given keys to the targets in one transaction. Returns a step for any rows that were
@@ -538,7 +543,7 @@ impl RepartitionTask {
         txn.lock_table(&table, TableLock::Write).await?;
         let keys = txn.target_fill().copy_to_targets(&table, fragment_index, keys, wait).await?;
         txn.commit().await?;
-        Ok((!keys.is_empty()).then_some(TaskStep::CopyLocked { table: id, fragment_index, keys }))
+        Ok(TaskStep::for_skipped(id, fragment_index, keys))
     }
 
     /// Begins a transaction that holds the catalog lock, and checks that the repartition is still in progress.
