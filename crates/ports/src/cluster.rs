@@ -14,7 +14,7 @@ pub use rules::{DeferredTrigger, DueTriggers, RowRules, TriggerEventCodec};
 pub use services::{AdvisoryLocks, Cluster, ClusterViews, Maintenance, SequenceAllocator, SiteInfo};
 pub use snapshot::{SavedSnapshot, SnapshotAt, SnapshotId, SnapshotIds};
 pub use transaction::{
-    CatalogAccess, CommitControl, CopiedRows, DeferredConstraints, FoundRow, FragmentKeys, FragmentRef,
+    Attaching, CatalogAccess, CommitControl, CopiedRows, DeferredConstraints, FoundRow, FragmentKeys, FragmentRef,
     FragmentVersion, KeyLock, LocalReplicas, OnConflict, OnlyStatement, Publishing, ReadPlacement, ReadTracking,
     RowLocks, RowReads, RowWrites, Savepoints, SchemaChanges, SharedLock, SiteUpdate, SnapshotControl, Staleness,
     StatementShipping, TableLock, TableLocks, Transaction, TransactionActivity, TransactionIds, TransactionSettings,

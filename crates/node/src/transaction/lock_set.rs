@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32};
 use std::time::Duration;
 
 use atoll_model::{Catalog, Footprint, FragmentId, RelationId, SiteId};
-use atoll_ports::cluster::TableLock;
+use atoll_ports::cluster::{Attaching, TableLock};
 use atoll_ports::rare_mutex::RareMutex;
 use atoll_ports::site::LockTimeout;
 use atoll_protocol::Incarnation;
@@ -87,8 +87,8 @@ pub(super) struct LockSet {
     pub(super) without_prepared: Mutex<BTreeSet<RelationId>>,
     /// The replica groups of exclusively locked tables that may still complete a commit of a failed node.
     pub(super) unsettled_groups: RareMutex<Vec<SiteId>>,
-    /// The table to which the running statement attaches a partition.
-    pub(super) attaching: RareMutex<Option<RelationId>>,
+    /// Set while the running statement attaches a partition.
+    pub(super) attaching: RareMutex<Option<Attaching>>,
     /// The tables that the transaction has changed before it locked them (`schema/postponed_locks.rs`).
     pub(super) postponed: RareMutex<Vec<RelationId>>,
     /// The cluster-wide lock that the transaction is waiting for.

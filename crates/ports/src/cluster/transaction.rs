@@ -35,7 +35,7 @@ pub use publishing::Publishing;
 pub use reads::{FragmentRef, RowReads};
 pub use row_locks::{FoundRow, FragmentKeys, KeyLock, OnConflict, RowLocks, UniqueLookup};
 pub use savepoints::Savepoints;
-pub use schema::{CopiedRows, SchemaChanges};
+pub use schema::{Attaching, CopiedRows, SchemaChanges};
 pub use settings::{OnlyStatement, Staleness, TransactionSettings};
 pub use shipping::StatementShipping;
 pub use snapshots::SnapshotControl;

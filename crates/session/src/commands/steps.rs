@@ -12,7 +12,7 @@ use crate::ddl::{self, Binder, BoundDdl, DdlStep};
 use crate::privileges;
 use crate::statement::StatementContext;
 use atoll_model::{Catalog, CatalogCommand, ObjectCommand, RelationName, Result};
-use atoll_ports::cluster::Release;
+use atoll_ports::cluster::{Attaching, Release};
 use atoll_ports::session::Notice;
 
 /// Binds a statement and locks its footprint. Binds it again if other DDL has committed in the meantime.
@@ -91,7 +91,7 @@ pub(super) async fn execute(cx: &StatementContext, bound: BoundDdl) -> Result<()
     // The steps before a transfer read or write rows, and must not block the partitioned table meanwhile.
     let transfer = steps.iter().position(|step| matches!(step.command(), Some(CatalogCommand::Transfer(_))));
     let locks_together = steps.len() > 1 && (tag == "ALTER TABLE" || tag.starts_with("DROP "));
-    let attachment = Attachment::declare(cx, &initial_catalog, &steps);
+    let attachment = Box::pin(Attachment::declare(cx, &initial_catalog, &steps)).await;
     let mut versioned: Vec<atoll_model::RelationId> = vec![];
     for (position, step) in steps.iter().enumerate() {
         if locks_together && position == transfer.unwrap_or(0) {
@@ -182,19 +182,24 @@ pub(super) async fn execute(cx: &StatementContext, bound: BoundDdl) -> Result<()
 struct Attachment<'a>(&'a StatementContext);
 
 impl<'a> Attachment<'a> {
-    fn declare(cx: &'a StatementContext, catalog: &Catalog, steps: &[DdlStep]) -> Option<Self> {
+    async fn declare(cx: &'a StatementContext, catalog: &Catalog, steps: &[DdlStep]) -> Option<Self> {
         let commands = || steps.iter().filter_map(DdlStep::command);
-        let target = commands().find_map(|command| match command {
-            CatalogCommand::Transfer(transfer) => Some(&transfer.target),
+        let transfer = commands().find_map(|command| match command {
+            CatalogCommand::Transfer(transfer) => Some(transfer),
             _ => None,
         })?;
         let table = commands().find_map(|command| match command {
-            CatalogCommand::CreateFragment { table, fragment } if table.sibling(&fragment.name) == *target => {
+            CatalogCommand::CreateFragment { table, fragment } if table.sibling(&fragment.name) == transfer.target => {
                 catalog.table(table)
             }
             _ => None,
         })?;
-        cx.txn.set_attaching(Some(table.id));
+        let logged = catalog.table(&transfer.source).filter(|_| catalog.logging().has_changefeed(table.id));
+        let logs_many_rows = match logged {
+            Some(source) => blocking::is_large(cx, source, 0..source.fragments.len()).await,
+            None => false,
+        };
+        cx.txn.set_attaching(Some(Attaching { table: table.id, logs_many_rows }));
         Some(Attachment(cx))
     }
 }

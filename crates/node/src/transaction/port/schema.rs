@@ -6,7 +6,8 @@ use crate::transaction::{Txn, id_order, outcomes};
 use atoll_macros::dyn_async;
 use atoll_model::{Catalog, CatalogCommand, ColumnMask, Footprint, IndexId, RelationId, Result, Table, TableChange};
 use atoll_ports::cluster::{
-    CatalogAccess as _, CopiedRows, FragmentRef, ReadPlacement as _, SchemaChanges, TableLock, TableLocks as _,
+    Attaching, CatalogAccess as _, CopiedRows, FragmentRef, ReadPlacement as _, SchemaChanges, TableLock,
+    TableLocks as _,
 };
 use atoll_ports::site::{
     BranchOptions, IndexStep, IndexStepResult, Isolation, KeyRange, LockWait, Replica, ScanRequest,
@@ -36,8 +37,8 @@ impl SchemaChanges for Txn {
         self.locker().acquire_exclusive_locks(&tables).await
     }
 
-    fn set_attaching(&self, table: Option<RelationId>) {
-        *self.lock_set.attaching.lock() = table;
+    fn set_attaching(&self, attaching: Option<Attaching>) {
+        *self.lock_set.attaching.lock() = attaching;
     }
 
     async fn apply(&self, command: CatalogCommand) -> Result<()> {

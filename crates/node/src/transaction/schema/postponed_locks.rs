@@ -21,7 +21,8 @@ impl SchemaChange<'_> {
     /// Returns the table that a command from `previous` to `next` can change without its lock, if there is one.
     pub(super) async fn postpone_lock(&self, previous: &Catalog, next: &Catalog) -> Result<Option<RelationId>> {
         let lock_set = self.locks.lock_set;
-        let Some(id) = lock_set.attaching.if_used(|table| *table).flatten() else { return Ok(None) };
+        let Some(attaching) = lock_set.attaching.if_used(|attaching| *attaching).flatten() else { return Ok(None) };
+        let id = attaching.table;
         let Some((old, new)) = previous.tables().get(&id).zip(next.tables().get(&id)) else { return Ok(None) };
         let builds_index = new.valid_indexes().any(|index| old.index(index.id).is_none());
         if builds_index || lock_set.mode(id).is_some() {
@@ -32,11 +33,9 @@ impl SchemaChange<'_> {
         }
         let min_large_branches = probes::threshold("partition: large branches that postpone a lock", 0, 1_usize);
         let is_large = usize::from(self.storage.branches.branch_set.has_large_branch()) >= min_large_branches;
-        // For a changefeed, the transfer that follows this command logs each row.
-        let will_log_rows = previous.logging().has_changefeed(id);
         // A fixed snapshot cannot be validated without the lock.
         let may_postpone = self.options.isolation == Isolation::ReadCommitted
-            && (is_large || will_log_rows)
+            && (is_large || attaching.logs_many_rows)
             && self.node.role.all_nodes_run(Release::V0_6)
             && !self.locks.has_created(id)
             && !previous.schemas().is_temporary(old.name.schema())

@@ -18,6 +18,15 @@ pub struct CopiedRows {
     pub rest: Option<KeyRange>,
 }
 
+/// A statement that attaches the rows of another table as a partition.
+#[derive(Clone, Copy, Debug)]
+pub struct Attaching {
+    /// The partitioned table.
+    pub table: RelationId,
+    /// True if the statement will make its transaction large, by logging the rows for a changefeed.
+    pub logs_many_rows: bool,
+}
+
 /// Changes the catalog within a transaction.
 #[dyn_async]
 pub trait SchemaChanges: Send + Sync {
@@ -42,10 +51,9 @@ pub trait SchemaChanges: Send + Sync {
     /// As [`lock_definitions`](Self::lock_definitions).
     async fn lock_changed_tables(&self, commands: Vec<CatalogCommand>) -> Result<()>;
 
-    /// Declares that the next commands attach the rows of another table to `table`, or that they have ended. If the
-    /// transaction is large, or a changefeed publishes that table, it is then locked only during the commit, which can
-    /// therefore wait or fail as the commands would.
-    fn set_attaching(&self, table: Option<RelationId>);
+    /// Declares that the next commands attach a partition, or that they have ended. A large transaction then locks the
+    /// partitioned table only during its commit, which can therefore wait or fail as the commands would.
+    fn set_attaching(&self, attaching: Option<Attaching>);
 
     /// Applies DDL within the transaction and builds any new indexes. Locks the affected tables exclusively until the
     /// transaction ends. Unless the transaction has [locked a footprint](Self::lock_footprint), it also excludes

@@ -170,6 +170,12 @@ fn writers_continue_while_attached_rows_are_logged() {
     let mut writer = connect(cluster.node(2));
     run(&mut writer, "SET lock_timeout = '5s'");
 
+    // A small table is not worth a commit that can wait or fail.
+    run_all(&mut client, attach);
+    let insert = "SET LOCAL lock_timeout = '100ms'; INSERT INTO t VALUES (10, 1)";
+    assert_eq!(expect_sql_error(&mut writer, insert).0, "55P03");
+    run_all(&mut client, "ROLLBACK; SET atoll.online_ddl_threshold = 0");
+
     // The default partition gets a key of the attached table, whose rows must then give no events.
     run_all(&mut client, attach);
     run(&mut writer, "INSERT INTO t VALUES (10, 1)");
