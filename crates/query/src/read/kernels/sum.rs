@@ -208,8 +208,9 @@ impl AggregateUDFImpl for ExactSum {
         self.inner.order_sensitivity()
     }
 
+    /// In the opposite order, a growing frame shrinks. Its rows would be subtracted, which is not exact for floats.
     fn reverse_expr(&self) -> ReversedUDAF {
-        ReversedUDAF::Identical
+        ReversedUDAF::NotSupported
     }
 
     fn default_value(&self, ty: &DataType) -> Result<ScalarValue> {
