@@ -90,7 +90,7 @@ pub(super) fn correlated_limit(cx: &mut Context<'_>, mut node: Node, skip: u64, 
 /// Returns a column that numbers the rows of each partition, in the node's order.
 fn number_rows(cx: &mut Context<'_>, node: &mut Node, partition: Vec<Expr>) -> Option<Expr> {
     let mut calls = Calls { partition, order: node.order.clone(), outputs: Vec::new() };
-    let number = calls.add(cx, WindowFunction::new(row_number_udwf(), vec![]), up_to_current_row(None));
+    let number = calls.add(cx, WindowFunction::new(row_number_udwf(), vec![]), up_to_current_row());
     calls.apply(node).map(|()| number)
 }
 
@@ -110,12 +110,6 @@ fn lower_call(cx: &mut Context<'_>, node: &mut Node, call: &WindowCall, calls: &
         (name @ ("lag" | "lead"), [value, distance @ ..]) if distance.len() <= 1 => {
             let distance = distance.first().map_or(Some(1), |distance| cx.count(distance))?;
             let function = if name == "lag" { lag_udwf() } else { lead_udwf() };
-            // DataFusion may reverse the window, and then takes from the frame how far `lag` reads beyond a LIMIT.
-            let frame = if name == "lag" && frame.units == WindowFrameUnits::Rows {
-                up_to_current_row(Some(distance.unsigned_abs()))
-            } else {
-                frame
-            };
             let shifted = |expr| WindowFunction::new(function.clone(), vec![expr, lit(distance)]);
             let value = relation::value(cx, node, value)?;
             return Some(argument(cx, node, value)?.map(|expr| calls.add(cx, shifted(expr), frame.clone())));
@@ -163,9 +157,8 @@ fn argument(cx: &mut Context<'_>, node: &mut Node, value: Value) -> Option<Value
     if guards::may_fail(&value.expr) { node.compute(cx, |column| value.map(column)) } else { Some(value) }
 }
 
-/// Returns the frame of the current row and a number of rows before it. `None` stands for all of them.
-fn up_to_current_row(preceding: Option<u64>) -> WindowFrame {
-    let start = WindowFrameBound::Preceding(ScalarValue::UInt64(preceding));
+fn up_to_current_row() -> WindowFrame {
+    let start = WindowFrameBound::Preceding(ScalarValue::UInt64(None));
     WindowFrame::new_bounds(WindowFrameUnits::Rows, start, WindowFrameBound::CurrentRow)
 }
 

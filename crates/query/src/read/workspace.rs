@@ -124,6 +124,9 @@ impl Workspace {
         // DataFusion 56 can filter a scan by the running result of `min` or `max`. Atoll's scans and site queries are
         // tested only with the dynamic filters of joins and top-k sorts.
         settings.optimizer.enable_aggregate_dynamic_filter_pushdown = false;
+        // Below a window with PARTITION BY, DataFusion 56 applies a LIMIT to the rows of all tasks together. A task can
+        // then see only some rows of a partition, and still supply the result. The algebra limits the other windows.
+        settings.optimizer.enable_window_limits = false;
         // Atoll's join shares one build side among all partitions, and pushes down its own filters.
         settings.optimizer.repartition_joins = false;
         settings.optimizer.enable_join_dynamic_filter_pushdown = false;
