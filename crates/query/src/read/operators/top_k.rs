@@ -12,10 +12,12 @@ use arrow::array::RecordBatch;
 use arrow::compute::{concat_batches, filter_record_batch};
 use atoll_macros::dyn_async;
 use datafusion_common::cast::as_boolean_array;
+use datafusion_common::tree_node::TreeNode as _;
 use datafusion_common::{Result, ScalarValue};
 use datafusion_expr::Operator::{And, Eq as Equal, Gt, Lt, Or};
 use datafusion_physical_expr::expressions::{BinaryExpr, DynamicFilterPhysicalExpr, is_not_null, is_null, lit};
 use datafusion_physical_expr::{LexOrdering, PhysicalExprRef, PhysicalSortExpr};
+use datafusion_physical_plan::aggregates::AggregateExec;
 use datafusion_physical_plan::sorts::sort::SortExec;
 use futures::TryStreamExt;
 use parking_lot::Mutex;
@@ -33,7 +35,10 @@ pub(super) struct TopK {
     sorted_keys: usize,
     /// The dynamic filter that the scans below apply.
     scan_filter: Option<PhysicalExprRef>,
-    /// The encoded key of that filter's cutoff, which is the earliest of all partitions.
+    /// True if the rows that equal the cutoff pass. Below an aggregate, the filter can remove some rows of a group, and
+    /// that group must not tie with the cutoff of another partition.
+    keeps_ties: bool,
+    /// The encoded key of the filter's cutoff, which is the earliest of all partitions.
     published_key: Mutex<Option<Vec<u8>>>,
 }
 
@@ -90,7 +95,8 @@ impl TopK {
         }
         // The filter would hide the row at which a sorted input can end.
         let scan_filter = plan.dynamic_expressions_produced().pop().filter(|_| sorted_keys == 0);
-        Ok(Some(TopK { order, limit, sorted_keys, scan_filter, published_key: Mutex::default() }))
+        let keeps_ties = scan_filter.is_some() && sort.input().exists(|node| Ok(node.is::<AggregateExec>()))?;
+        Ok(Some(TopK { order, limit, sorted_keys, scan_filter, keeps_ties, published_key: Mutex::default() }))
     }
 
     pub fn needs_input_order(&self) -> bool {
@@ -105,7 +111,7 @@ impl TopK {
         positions.truncate(self.limit);
         let kept = batches::take(&all, positions)?;
         candidates.add(&kept, None)?;
-        let condition = precedes(&self.order, &kept.slice(self.limit - 1, 1))?;
+        let condition = precedes(&self.order, &kept.slice(self.limit - 1, 1), self.keeps_ties)?;
         if let Some(filter) = self.scan_filter.as_ref().and_then(|own| own.downcast_ref::<DynamicFilterPhysicalExpr>())
         {
             let key = last_key(&kept, &self.order)?;
@@ -163,12 +169,13 @@ fn last_key(batch: &RecordBatch, keys: &[PhysicalSortExpr]) -> Result<Vec<u8>> {
     Ok(encode_keys(&batch.slice(batch.num_rows() - 1, 1), keys)?.row(0).data().to_vec())
 }
 
-/// Returns a condition that is true for all rows that precede `row`, and for few others.
-fn precedes(order: &[PhysicalSortExpr], row: &RecordBatch) -> Result<PhysicalExprRef> {
+/// Returns a condition that is true for all rows that precede `row`, and for few others. With `keeps_ties`, it is
+/// also true for all rows that equal it.
+fn precedes(order: &[PhysicalSortExpr], row: &RecordBatch, keeps_ties: bool) -> Result<PhysicalExprRef> {
     let binary = |left: PhysicalExprRef, operator, right: PhysicalExprRef| -> PhysicalExprRef {
         Arc::new(BinaryExpr::new(left, operator, right))
     };
-    let mut later_keys = (order.len() > MAX_COMPARED_KEYS).then(|| lit(true));
+    let mut later_keys = (keeps_ties || order.len() > MAX_COMPARED_KEYS).then(|| lit(true));
     for PhysicalSortExpr { expr, options } in order.iter().take(MAX_COMPARED_KEYS).rev() {
         let values = expr.evaluate(row)?.into_array(1)?;
         // A comparison places NULL elements differently than a sort.
