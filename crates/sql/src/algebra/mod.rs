@@ -15,6 +15,7 @@ mod column_id;
 mod computed;
 mod disjunction;
 mod expr;
+mod grouped;
 mod implication;
 mod implied;
 mod index;

@@ -7,6 +7,7 @@
 //! In a plan with a security barrier, only leakproof conditions move below another filter or into a subquery.
 
 use super::column_id::ColumnId;
+use super::grouped::{separates_equal_values, varying_keys};
 use super::leakproof::is_leakproof;
 use super::optional::expand_optional_comparison;
 use super::{Expr, ExprKind, Join, JoinKind, Relation};
@@ -49,6 +50,10 @@ fn push(relation: &mut Relation, mut conditions: Vec<Expr>, has_barrier: bool) {
                 push(input, take_through(&mut conditions, &sources));
             }
             Relation::Aggregate(input, aggregate) if aggregate.sets.len() == 1 && !aggregate.keys.is_empty() => {
+                // A condition must keep or drop all rows of a group.
+                let varying = varying_keys(input, aggregate);
+                let mut kept: Vec<Expr> =
+                    conditions.extract_if(.., |condition| separates_equal_values(condition, &varying)).collect();
                 let keys = aggregate.keys.iter().map(|(column, key)| (*column, key.as_column()));
                 let results = aggregate
                     .calls
@@ -56,6 +61,7 @@ fn push(relation: &mut Relation, mut conditions: Vec<Expr>, has_barrier: bool) {
                     .map(|(column, _)| *column)
                     .chain(aggregate.groupings.iter().map(|(column, _)| *column));
                 push(input, take_through(&mut conditions, &keys.chain(results.map(|column| (column, None))).collect()));
+                conditions.append(&mut kept);
             }
             Relation::Distinct(..) | Relation::Window(..) if !conditions.is_empty() && !relation.is_volatile() => {
                 let mut taken = take_comparisons(&mut conditions, &group_keys(relation));
