@@ -38,6 +38,14 @@ pub(super) struct Literal {
     pub(super) is_negated: bool,
 }
 
+/// An opening parenthesis.
+struct Parenthesis {
+    /// True if it may begin the values of IN or a row of VALUES.
+    is_list: bool,
+    /// True if it is among the keys of GROUP BY, ORDER BY or DISTINCT ON, where an integer can be a column number.
+    is_in_keys: bool,
+}
+
 /// A constant of a [`Template`].
 #[derive(Clone, PartialEq, Debug)]
 pub enum Constant {
@@ -62,7 +70,8 @@ impl Template {
             Template { text: String::with_capacity(span.len()), constants: Vec::new(), span, literals: Vec::new() };
         let mut copied = template.span.start;
         let mut is_in_clause = false;
-        let mut lists = Vec::new();
+        let mut is_in_keys = false;
+        let mut parentheses = Vec::<Parenthesis>::new();
         for (index, token) in tokens.iter().enumerate().skip(1) {
             let constant = match token.kind {
                 T::Parameter(_) | T::Symbol(';') | T::Keyword(K::Rollup | K::Cube | K::Grouping) => return None,
@@ -75,19 +84,32 @@ impl Template {
                 T::String(value) if is_in_clause => Constant::String(all.value(value)),
                 kind => {
                     match kind {
-                        T::Keyword(K::Where | K::Set | K::Values) => is_in_clause = true,
-                        T::Keyword(K::Select | K::Group | K::Order | K::Returning) => is_in_clause = false,
-                        T::Symbol('(') => {
-                            lists
-                                .push(matches!(tokens[index - 1].kind, T::Keyword(K::In | K::Values) | T::Symbol(',')));
+                        T::Keyword(K::Where | K::Set | K::Values) => {
+                            is_in_clause = true;
+                            is_in_keys = false;
                         }
-                        T::Symbol(')') => _ = lists.pop(),
+                        T::Keyword(K::Select | K::Group | K::Order | K::Returning) => {
+                            is_in_clause = false;
+                            is_in_keys = matches!(kind, T::Keyword(K::Group | K::Order));
+                        }
+                        T::Keyword(K::On) if tokens[index - 1].kind == T::Keyword(K::Distinct) => is_in_keys = true,
+                        T::Symbol('(') => {
+                            let previous = tokens[index - 1].kind;
+                            let is_list = matches!(previous, T::Keyword(K::In | K::Values) | T::Symbol(','));
+                            parentheses.push(Parenthesis { is_list, is_in_keys });
+                        }
+                        T::Symbol(')') => {
+                            // The keys continue after the WHERE of a subquery or a FILTER.
+                            is_in_keys = parentheses.pop().is_some_and(|closed| closed.is_in_keys);
+                            is_in_clause &= !is_in_keys;
+                        }
                         _ => {}
                     }
                     continue;
                 }
             };
-            let Some((first, constant)) = operand(tokens, index, constant, lists.last() == Some(&true)) else {
+            let is_in_list = parentheses.last().is_some_and(|open| open.is_list);
+            let Some((first, constant)) = operand(tokens, index, constant, is_in_list) else {
                 continue;
             };
             template.constants.push(constant);
@@ -156,6 +178,17 @@ mod tests {
         let template =
             Template::of(&format!("SELECT a + 1, 2 FROM t WHERE a BETWEEN'1' AND 9 {rest}")).expect("template");
         assert_eq!(template.text, format!("SELECT a + 1, 2 FROM t WHERE a BETWEEN $1 AND $2 {rest}"));
+    }
+
+    #[test]
+    fn keeps_column_numbers_after_a_nested_condition() {
+        for text in [
+            "SELECT a, b FROM t GROUP BY a, b ORDER BY count(*) FILTER (WHERE c = 7), (2)",
+            "SELECT a, b FROM t GROUP BY (SELECT d FROM u WHERE c = 7), (1, 2)",
+            "SELECT DISTINCT ON ((SELECT d FROM u WHERE c = 7), (2)) a, b FROM t",
+        ] {
+            assert_eq!(Template::of(text).expect("template").text, text.replace('7', "$1"));
+        }
     }
 
     #[test]
