@@ -7,7 +7,7 @@ use crate::ddl::admin::dependents;
 use crate::ddl::clauses::options::{self, invalid};
 use crate::ddl::clauses::validation;
 use crate::ddl::steps::CatalogPreview;
-use crate::ddl::table_parts::{column, fragment, index, placement};
+use crate::ddl::table_parts::{column, fragment, index, partition_key, placement};
 use crate::ddl::{Binder, BoundDdl, names, object, undefined_table, user_relation_name};
 use atoll_model::table_options::{Scope, TableOption, TableOptions};
 use atoll_model::{
@@ -201,6 +201,7 @@ fn partitioning(
     if key.keys.iter().any(|key| key.collation.is_some()) {
         return Err(Error::unsupported("COLLATE is not supported in partition keys, which use the collation C"));
     }
+    partition_key::check_order(table, &[], key)?;
     let names = placement::partition_columns(key)?;
     let ids = names.iter().map(|name| Ok(column::find(table, name)?.id)).collect::<Result<Vec<_>>>()?;
     let scheme = placement::partitioning(key)?;

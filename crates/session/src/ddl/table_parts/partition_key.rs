@@ -2,11 +2,11 @@
 //!
 //! Invariant: each expression becomes a hidden generated column, so the layers below see only keys that are columns.
 
-use super::rebuild;
+use super::{placement, rebuild};
 use crate::ddl::clauses::{collation, generated, types};
 use crate::ddl::{Binder, BoundDdl};
 use atoll_model::{
-    CollationRef, Column, Error, ErrorKind, NewColumn, NewTable, RelationId, Result, Table, choose_name,
+    CollationRef, Column, Error, ErrorKind, NewColumn, NewTable, RelationId, Result, SqlType, Table, choose_name,
 };
 use atoll_query::schema;
 use atoll_sql::algebra::{self, ColumnDefault};
@@ -27,7 +27,25 @@ pub(super) fn resolve(
     for key in clause.keys.iter_mut().filter(|key| !matches!(key.expr.kind, ExprKind::Column(_))) {
         key.expr = build::column(&find_or_add(table, define(binder, table, &key.expr)?, added));
     }
+    check_order(table, added, &clause)?;
     Ok(clause)
+}
+
+/// Rejects ranges of `inet`, whose bounds would be compared as text. The catalog accepts them, because earlier releases
+/// have created such tables.
+pub(crate) fn check_order(table: &Table, added: &[NewColumn], clause: &PartitionBy) -> Result<()> {
+    if clause.strategy != PartitionStrategy::Range {
+        return Ok(());
+    }
+    let names = placement::partition_columns(clause)?;
+    let existing = table.columns.iter().map(|column| (&column.name, &column.ty));
+    let mut columns = existing.chain(added.iter().map(|column| (&column.name, &column.ty)));
+    if columns.any(|(name, ty)| *ty == SqlType::Inet && names.contains(name)) {
+        return Err(Error::unsupported("type inet is not supported in the key of range partitions")
+            .detail("Sites do not store its values in their order.")
+            .hint("For IPv4 addresses, partition by the number (address - '0.0.0.0'::inet)."));
+    }
+    Ok(())
 }
 
 /// Like [`resolve`], for a table that is being created.
