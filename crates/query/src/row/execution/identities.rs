@@ -74,9 +74,11 @@ fn allows_blocks(catalog: &Catalog, sequence: &Sequence) -> bool {
 impl Block {
     async fn take(&mut self, id: RelationId, catalog: &Catalog, session: &dyn SessionAccess) -> Result<i64> {
         if self.remaining == 0 {
-            let remaining = self.reserved.max(1);
+            let sequence = catalog.sequences().get(&id);
+            // A block cannot wrap around.
+            let remaining = if sequence.is_some_and(|own| own.cycle) { 1 } else { self.reserved.max(1) };
+            let increment = sequence.map_or(1, |own| own.increment);
             let next = session.draw_values(id, remaining).await?;
-            let increment = catalog.sequences().get(&id).map_or(1, |sequence| sequence.increment);
             *self = Block { next, increment, remaining, reserved: 0 };
         }
         let value = self.next;
