@@ -3,7 +3,7 @@
 //!
 //! Invariant: a conversion returns an equal value or nothing. It never rounds.
 
-use atoll_model::{ColumnId, SqlType, Table, Value, text};
+use atoll_model::{ColumnId, ExactType, Result, SqlType, Table, Value, text};
 use std::borrow::Cow;
 
 /// Returns the value of type `to` that equals a value of the other column, if there is one.
@@ -22,6 +22,28 @@ pub(crate) fn convert<'v>(value: &'v Value, to: &SqlType) -> Option<Cow<'v, Valu
         _ => return Some(Cow::Borrowed(value)),
     };
     value.convert_exact(&from, to).map(Cow::Owned)
+}
+
+/// Like [`convert`], for a value of type `from` that is stored in the other column. It must also fit that column's
+/// length and precision.
+///
+/// # Errors
+/// 22001 if a string is too long.
+pub(crate) fn assign(value: &Value, from: &SqlType, to: &SqlType) -> Result<Option<Value>> {
+    let has_limit = matches!(
+        to,
+        SqlType::Varchar(Some(_))
+            | SqlType::Char(_)
+            | SqlType::Time(Some(_))
+            | SqlType::Timestamp(Some(_))
+            | SqlType::TimestampTz(Some(_))
+    );
+    let keeps_scale = matches!(to, SqlType::Exact(ExactType::Numeric(None)));
+    if value.is_null() || from == to || !(has_limit || keeps_scale) {
+        return Ok(convert(value, to).map(Cow::into_owned));
+    }
+    let assigned = text::parse(to, &text::to_text(from, value))?;
+    Ok(are_equal(&assigned, value).then_some(assigned))
 }
 
 /// Returns the digits and the scale of an integer or a fixed decimal.
@@ -86,7 +108,6 @@ pub(crate) fn is_searchable(value: &Value, ty: &SqlType) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use atoll_model::{ExactType, Result};
 
     #[test]
     fn converts_only_to_equal_values() -> Result<()> {

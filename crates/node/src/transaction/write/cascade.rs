@@ -371,8 +371,9 @@ impl<'a> Cascades<'a> {
                 let Some((position, parent_position)) = positions else { continue };
                 new[position] = match (action, &parent_change.new, self.writer.mode.rules()) {
                     (ReferentialAction::Cascade, Some(parent), _) => {
-                        let value = references::convert(&parent[parent_position], &child.columns[position].ty);
-                        value.ok_or_else(|| unrepresentable_key_error(child, position, key))?.into_owned()
+                        let from = &table.columns[parent_position].ty;
+                        let value = references::assign(&parent[parent_position], from, &child.columns[position].ty)?;
+                        value.ok_or_else(|| unrepresentable_key_error(child, position, key))?
                     }
                     (ReferentialAction::SetDefault, _, Some(rules)) => rules.default_value(child, position).await?,
                     _ => Value::Null,

@@ -11,11 +11,12 @@ use crate::row::nested::{Frame, is_same_row, modified_by_trigger};
 use crate::row::state::context::RunContext;
 use crate::row::state::environment::StatementEnvironment;
 use atoll_macros::dyn_async;
-use atoll_model::{ColumnId, ColumnMask, Result, Table, TriggerEvent, TriggerTiming, Value};
+use atoll_model::{ColumnId, ColumnMask, Error, ErrorKind, Result, Table, TriggerEvent, TriggerTiming, Value};
 use atoll_ports::cluster::{FragmentRef, ParentChanges, RowRules};
 use atoll_ports::site::{LockMode, LockWait, RowChange};
 use atoll_sql::algebra::Modify;
 use atoll_sql::eval::{Evaluator, RowEvent};
+use atoll_sql::types::Datum;
 use std::sync::Arc;
 
 /// The rules for one write of a statement.
@@ -112,6 +113,9 @@ impl Cascades<'_> {
             RowChange::Delete(old) => (old, None),
             RowChange::Insert(_) => return Ok(Some(change)),
         };
+        if let Some(new) = &new {
+            check_modifiers(modify, assigned, new)?;
+        }
         let old_version = match stored.table.row_version_position().and_then(|position| old.get(position)) {
             Some(Value::Int8(version)) => u32::try_from(*version).ok(),
             _ => None,
@@ -162,4 +166,19 @@ impl Cascades<'_> {
         }
         Ok(())
     }
+}
+
+/// Checks that the assigned values fit the modifiers that their stored types lack, such as an interval's precision.
+fn check_modifiers(modify: &Modify, assigned: &[usize], new: &[Datum]) -> Result<()> {
+    for index in assigned {
+        let column = &modify.table.columns[*index];
+        let value = &new[*index];
+        let fitted = value.clone().with_modifier(column.ty.base(), false)?;
+        if fitted != *value && fitted.compare(value)?.is_ne() {
+            let message = format!("update on table \"{}\" violates a foreign key constraint", modify.table.name);
+            let detail = format!("Column \"{}\" cannot hold the new value of the key.", column.name);
+            return Err(Error::new(ErrorKind::ForeignKeyViolation, message).detail(detail));
+        }
+    }
+    Ok(())
 }
