@@ -25,7 +25,7 @@ pub(super) fn reserving<'a>(m: &mut Machine<'a>, rows: Cursor<'a>, input: &Relat
         (_, [(None, Action::Insert(values, _))]) => {
             let rows = reserving_next_values(m, rows, input, values.iter());
             let sequences = sequences(values.iter());
-            if sequences.is_empty() {
+            if sequences.is_empty() || !m.backend.calls().is_some_and(|calls| calls.can_read_ahead()) {
                 return rows;
             }
             row_batch::prepared(rows, RowBatch::of_size(input.columns(), BATCH_ROWS), Reserve(sequences))

@@ -30,7 +30,7 @@ pub(super) fn announcing<'a>(
     // A routine must see the changes of the earlier rows.
     let mut has_effects = false;
     input.walk_exprs(&mut |expr| has_effects |= expr.may_wait() && expr.is_volatile());
-    if has_effects {
+    if has_effects || m.backend.calls().is_some_and(|calls| !calls.can_read_ahead()) {
         return rows;
     }
     row_batch::prepared(rows, RowBatch::of_size(input.columns(), BATCH_ROWS), Announce { modify, values, on_conflict })

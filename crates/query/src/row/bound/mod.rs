@@ -1,6 +1,7 @@
 //! A bound statement, and what is known about it before it runs.
 
 pub(super) mod choices;
+pub(super) mod effects;
 pub(super) mod history;
 mod large_values;
 pub(super) mod literals;

@@ -3,6 +3,7 @@
 //! Invariant: a plan is valid for one catalog, one role and one time zone.
 
 use super::choices::{self, Choices};
+use super::effects;
 use super::history::History;
 use super::large_values::LargeValues;
 use super::literals::LiteralSettings;
@@ -93,6 +94,8 @@ pub(crate) struct Writing {
     pub(crate) timing: WriteTiming,
     /// True if the calls of `nextval` for many rows share one block of values.
     pub(crate) reserves_next_values: bool,
+    /// True if a change may read further rows of its input before it has applied the earlier ones.
+    pub(crate) can_read_ahead: bool,
 }
 
 /// What the planner can decide for a statement, and the physical plans that it has made.
@@ -322,6 +325,7 @@ impl RowPlan {
                 may_meet_rows_twice: changes > 0 && may_meet_rows_twice(&algebra.root),
                 timing: WriteTiming::AtEnd,
                 reserves_next_values: false,
+                can_read_ahead: true,
             },
             addresses: Addresses { row_ids, long_outputs, has_hidden_range: OnceLock::new() },
             planning: Planning {
@@ -344,17 +348,16 @@ impl RowPlan {
             targets,
             locks_rows,
         };
-        plan.has_effects = plan.any_call(|call| match call.function.name {
-            "setseed" => true,
-            "uuidv7" => false,
-            _ => call.code.is_none() && call.function.volatility == Volatility::Volatile,
-        });
+        plan.has_effects = plan.any_call(effects::has_effects);
         plan.consumes_changes =
             plan.has_effects && plan.any_call(|call| call.function.name.starts_with("pg_logical_slot_get_"));
         plan.has_effects |= plan.summary.calls_volatile_routines;
         let runs_other_code = plan.summary.calls_routines || plan.summary.has_early_triggers;
         plan.writing.reserves_next_values =
             plan.has_effects && plan.writes() && !runs_other_code && next_values::can_share_block(&plan.algebra.root);
+        if plan.has_effects && plan.writes() {
+            plan.writing.can_read_ahead = effects::can_read_ahead(&plan.algebra.root, runs_other_code);
+        }
         let is_bounded = plan.is_point() || choices::is_bounded(&plan.algebra.root, &plan.sources);
         // The two executors give a row different IDs, so two changes would not recognize it.
         plan.planning.may_be_large =

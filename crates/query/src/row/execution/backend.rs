@@ -743,6 +743,10 @@ impl Calls for TransactionBackend<'_> {
         identities.next(sequence, &self.plan.catalog, &*self.cx.session).await
     }
 
+    fn can_read_ahead(&self) -> bool {
+        self.plan.writing.can_read_ahead
+    }
+
     fn reserves_next_values(&self) -> bool {
         self.plan.writing.reserves_next_values
     }

@@ -24,6 +24,10 @@ pub trait Calls: Send {
     /// Returns the next value for an identity column.
     async fn next_identity(&mut self, sequence: u32) -> Result<i64>;
 
+    /// Returns true if no call can tell that a change has read further rows of its input before it has applied the
+    /// earlier ones.
+    fn can_read_ahead(&self) -> bool;
+
     /// Returns true if the statement has one call of `nextval`, and needs its value for every row of the operator.
     fn reserves_next_values(&self) -> bool;
 

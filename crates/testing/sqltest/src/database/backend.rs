@@ -186,6 +186,10 @@ impl Calls for StatementBackend<'_> {
         functions::advance(self.scope, sequence)
     }
 
+    fn can_read_ahead(&self) -> bool {
+        false
+    }
+
     fn reserves_next_values(&self) -> bool {
         false
     }
