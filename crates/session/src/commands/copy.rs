@@ -133,7 +133,7 @@ async fn copy_from(
     let filter = statement.filter.as_ref();
     let runs_as_insert = filter.is_some()
         || !defaulted.is_empty()
-        || row::TriggeredCopy::is_needed(&plan, table)
+        || row::TriggeredCopy::is_needed(&plan, table, &positions)
         || cx.settings().disabled_routes().contains(RouteKind::Bulk);
     let threshold = super::large_load::copy_threshold(table, &positions, &*cx.txn, &*cx.shared.cluster);
     let spread_after = threshold.filter(|_| !runs_as_insert).map(|bytes| (table.id, bytes));

@@ -1,12 +1,14 @@
-//! COPY FROM with WHERE or DEFAULT, or into a table with triggers or disabled foreign keys. It runs as `INSERT … SELECT`
-//! over the copied rows.
+//! COPY FROM with WHERE or DEFAULT, or into a table with triggers, disabled foreign keys or a default that depends on
+//! the order of the rows. It runs as `INSERT … SELECT` over the copied rows.
 //!
 //! Invariant: if the table has statement or AFTER triggers, all rows form one statement.
 
 use crate::access::TransitionTable;
 use crate::object_names::{self, ObjectNames};
 use crate::row::authorized::{AuthorizedPlan, Principal, authorize};
+use crate::row::bound::effects;
 use crate::row::bound::plan::{BindOptions, RowPlan};
+use crate::row::bound::rules::insert_of;
 use crate::row::execution::attempts;
 use crate::row::routing::route::{self, Purpose};
 use crate::row::state::context::RunContext;
@@ -42,9 +44,16 @@ pub struct TriggeredCopy {
 }
 
 impl TriggeredCopy {
-    /// Returns true if [`BulkInsert`](crate::row::BulkInsert) cannot take the place of an INSERT into this table.
-    pub fn is_needed(insert: &RowPlan, table: &Table) -> bool {
-        !insert.summary.triggered.is_empty() || insert.summary.rules.skips_foreign_keys(table.id)
+    /// Returns true if [`BulkInsert`](crate::row::BulkInsert) cannot take the place of an INSERT into this table, for
+    /// rows that have the columns at `positions`.
+    pub fn is_needed(insert: &RowPlan, table: &Table, positions: &[usize]) -> bool {
+        let is_given = |name: &str| positions.iter().any(|position| table.columns[*position].name.as_str() == name);
+        // A bulk insert evaluates one default for many rows before the next default, and before it writes any of them.
+        let needs_row_order = insert_of(insert).is_ok_and(|(modify, defaults)| {
+            let mut columns = modify.table.columns.iter().zip(defaults);
+            columns.any(|(column, default)| !is_given(column.name.as_str()) && effects::needs_row_order(default))
+        });
+        needs_row_order || !insert.summary.triggered.is_empty() || insert.summary.rules.skips_foreign_keys(table.id)
     }
 
     /// Returns true if a column of an INSERT's target has a default, which may be that of its domain.

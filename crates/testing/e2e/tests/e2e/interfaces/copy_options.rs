@@ -44,6 +44,19 @@ fn check_all(server: &dyn Server) {
     check_force_quote(client);
     check_header_match(client);
     check_self_references(client);
+    check_order_of_defaults(client);
+}
+
+fn check_order_of_defaults(client: &mut Client) {
+    run(client, "CREATE TABLE drawn (id serial, same int DEFAULT currval('drawn_id_seq'), name text)");
+    assert_eq!(copy_in(client, "COPY drawn (name) FROM STDIN", "a\nb\nc\n"), "COPY 3");
+    assert_eq!(rows(client, "SELECT * FROM drawn ORDER BY name"), ["1,1,a", "2,2,b", "3,3,c"]);
+
+    let body = "BEGIN RETURN (SELECT count(*) FROM counted); END";
+    run(client, &format!("CREATE FUNCTION count_rows() RETURNS bigint LANGUAGE plpgsql AS '{body}'"));
+    run(client, "CREATE TABLE counted (earlier bigint DEFAULT count_rows(), name text)");
+    assert_eq!(copy_in(client, "COPY counted (name) FROM STDIN", "a\nb\nc\n"), "COPY 3");
+    assert_eq!(rows(client, "SELECT * FROM counted ORDER BY name"), ["0,a", "1,b", "2,c"]);
 }
 
 fn check_self_references(client: &mut Client) {
