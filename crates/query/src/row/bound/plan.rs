@@ -353,10 +353,10 @@ impl RowPlan {
             plan.has_effects && plan.any_call(|call| call.function.name.starts_with("pg_logical_slot_get_"));
         plan.has_effects |= plan.summary.calls_volatile_routines;
         let runs_other_code = plan.summary.calls_routines || plan.summary.has_early_triggers;
-        plan.writing.reserves_next_values =
-            plan.has_effects && plan.writes() && !runs_other_code && next_values::can_share_block(&plan.algebra.root);
         if plan.has_effects && plan.writes() {
             plan.writing.can_read_ahead = effects::can_read_ahead(&plan.algebra.root, runs_other_code);
+            plan.writing.reserves_next_values =
+                plan.writing.can_read_ahead && !runs_other_code && next_values::can_share_block(&plan.algebra.root);
         }
         let is_bounded = plan.is_point() || choices::is_bounded(&plan.algebra.root, &plan.sources);
         // The two executors give a row different IDs, so two changes would not recognize it.
