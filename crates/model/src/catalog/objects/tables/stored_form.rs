@@ -3,7 +3,9 @@
 //! A stored row refers to its columns by number, and so do the keys of index entries. Two tables therefore need the
 //! same numbers for what they share, and a number that only one of them has must have left nothing in the other's rows.
 
-use crate::{Column, ColumnId, HiddenValue, Index, IndexDefinition, IndexId, SkippedNumbers, Table, derived_terms};
+use crate::{
+    Column, ColumnId, HiddenValue, Index, IndexDefinition, IndexId, SkippedNumbers, Table, Value, derived_terms,
+};
 use std::collections::BTreeSet;
 
 impl SkippedNumbers {
@@ -43,7 +45,18 @@ impl Column {
         let missing = if is_in_all_rows || suits_all_rows { source.missing.clone() } else { self.missing.clone() };
         (self.hidden || self.name == source.name)
             && self.expression == source.expression
+            && have_same_signs(&missing, &source.missing)
             && Column { missing, ..self.clone() } == self.with_stored_form_of(source)
+    }
+}
+
+/// Returns false if two values differ in the sign of a floating-point number. `==` does not tell 0 from -0.
+fn have_same_signs(left: &Value, right: &Value) -> bool {
+    match (left, right) {
+        (Value::Float4(left), Value::Float4(right)) => left.is_sign_negative() == right.is_sign_negative(),
+        (Value::Float8(left), Value::Float8(right)) => left.is_sign_negative() == right.is_sign_negative(),
+        (Value::Array(left), Value::Array(right)) => left.iter().zip(right).all(|(a, b)| have_same_signs(a, b)),
+        _ => true,
     }
 }
 
