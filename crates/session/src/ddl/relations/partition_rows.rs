@@ -198,7 +198,9 @@ impl Attachment<'_> {
                 && !matches!(key.ty.base(), SqlType::Char(_))
                 && !is_collated
         };
-        if !bounds.columns().filter_map(|(id, _)| table.position(*id)).all(|at| compares_alike(&table.columns[at])) {
+        // An expression can be NULL although its columns are not. Such a row passes a constraint, but not the bounds.
+        let is_provable = |key: &Column| key.key_expression().is_none() && compares_alike(key);
+        if !bounds.columns().filter_map(|(id, _)| table.position(*id)).all(|at| is_provable(&table.columns[at])) {
             return Ok(false);
         }
         let row = schema::row_of(binder.catalog, child)?;
