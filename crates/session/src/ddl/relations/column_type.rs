@@ -3,14 +3,15 @@
 //! Invariant: all type changes of a statement read the same old row, and rewrite the table at most once. Afterwards,
 //! every default, index and constraint on a changed column has been bound and validated for its new type.
 
-use super::widening;
+use super::{rebinding, widening};
 use crate::ddl::admin::dependents;
 use crate::ddl::clauses::{collation, expression, types, validation};
 use crate::ddl::steps::CatalogPreview;
 use crate::ddl::table_parts::{column, index, rebuild, sequence};
 use crate::ddl::{Binder, BoundDdl, CopyRole, object, table_name, undefined_table};
 use atoll_model::{
-    Catalog, Column, Error, ErrorKind, Fragmentation, NewColumn, ObjectId, Result, SiteEngine, Table, TableChange, Tag,
+    Catalog, Column, Error, ErrorKind, Fragmentation, Index, NewColumn, ObjectId, Result, SiteEngine, SqlType, Table,
+    TableChange, Tag,
 };
 use atoll_query::schema::CatalogSchema;
 use atoll_query::user_types::ColumnType;
@@ -156,11 +157,39 @@ impl TypeChange {
         self.old.declared.is_none() && self.old.ty.is_narrower_integer_than(&self.new.ty)
     }
 
-    /// Returns true if a dependent of the column must be validated again.
-    fn can_violate(&self, binder: &Binder<'_>, table: &Table, dependent: &ObjectId) -> bool {
+    /// Returns true for a change between `text` and `varchar`.
+    fn swaps_string_type(&self) -> bool {
+        matches!(
+            (&self.old.ty, &self.new.ty),
+            (SqlType::Text, SqlType::Varchar(_)) | (SqlType::Varchar(_), SqlType::Text)
+        )
+    }
+
+    /// Returns true if only the catalog must change. `all` has the changes of the statement, and `swapped` is the table
+    /// after those between string types.
+    fn is_in_place(&self, binder: &Binder<'_>, table: &Table, swapped: &Table, all: &[TypeChange]) -> bool {
+        // A change in place precedes the rewrite, whose USING clauses must still see the old type.
+        let is_read = || {
+            all.iter().any(|other| !other.is_cast && rebinding::may_read(binder, table, &other.value, &self.old.name))
+        };
+        let changes_index = || {
+            let mut expressions = table.declared_indexes().flat_map(Index::expressions);
+            expressions.any(|text| !rebinding::calls_same_functions(binder, table, swapped, text))
+        };
+        let needs_old_type = || (self.swaps_string_type() || self.widens_integer()) && is_read();
+        let needs_new_entries = || self.swaps_string_type() && changes_index();
+        self.keeps_storage(binder, table) && !needs_old_type() && !needs_new_entries()
+    }
+
+    /// Returns true if a dependent of the column must be validated again. `swapped` is the table after the changes
+    /// between string types.
+    fn can_violate(&self, binder: &Binder<'_>, table: &Table, swapped: &Table, dependent: &ObjectId) -> bool {
         let ObjectId::Constraint(id, name) = dependent else { return false };
         let keeps_storage = self.keeps_storage(binder, table);
         match table.checks.iter().find(|check| *id == table.id && check.name == *name) {
+            Some(check) if keeps_storage && self.swaps_string_type() => {
+                !rebinding::calls_same_functions(binder, table, swapped, &check.expression)
+            }
             Some(check) if keeps_storage => {
                 self.widens_integer() && !widening::ignores_width(&check.expression, &self.old.name)
             }
@@ -184,6 +213,7 @@ fn is_assignable(binder: &Binder<'_>, source: &Type, target: &Type) -> bool {
 
 /// Appends the steps for all type changes of a statement.
 pub(super) fn apply(binder: &Binder<'_>, table: &Table, changes: &[TypeChange], bound: &mut BoundDdl) -> Result<()> {
+    let swapped = with_new_types(table, changes.iter().filter(|change| change.swaps_string_type()));
     let mut affected = BTreeSet::new();
     for (position, change) in changes.iter().enumerate() {
         if changes[..position].iter().any(|other| other.old.id == change.old.id) {
@@ -191,7 +221,7 @@ pub(super) fn apply(binder: &Binder<'_>, table: &Table, changes: &[TypeChange], 
         }
         for dependent in dependents::of(binder, &ObjectId::Column(table.id, change.old.id)) {
             check_dependent(binder, change, &dependent)?;
-            if change.can_violate(binder, table, &dependent) {
+            if change.can_violate(binder, table, &swapped, &dependent) {
                 affected.insert(dependent);
             }
         }
@@ -200,7 +230,8 @@ pub(super) fn apply(binder: &Binder<'_>, table: &Table, changes: &[TypeChange], 
     for change in changes {
         sequence::follow_column_type(binder, table, &change.old, &change.new.ty, bound)?;
     }
-    let (kept, rewritten): (Vec<_>, Vec<_>) = changes.iter().partition(|c| c.keeps_storage(binder, table));
+    let (kept, rewritten): (Vec<_>, Vec<_>) =
+        changes.iter().partition(|change| change.is_in_place(binder, table, &swapped, changes));
     kept.iter().for_each(|change| bound.alter(table, TableChange::SetType(change.new.clone())));
     if !rewritten.is_empty() {
         rewrite(binder, table, &rewritten, bound)?;
@@ -229,13 +260,8 @@ pub(super) fn apply(binder: &Binder<'_>, table: &Table, changes: &[TypeChange], 
 fn rewrite(binder: &Binder<'_>, table: &Table, rewritten: &[&TypeChange], bound: &mut BoundDdl) -> Result<()> {
     rewritten.iter().try_for_each(|change| change.check_keeps_parents(binder.catalog, table))?;
     let mut layout = rebuild::layout_of(table);
-    let mut retyped = table.clone();
-    for TypeChange { old, new, .. } in rewritten {
-        for column in retyped.columns.iter_mut().filter(|column| column.id == old.id) {
-            (column.ty, column.declared, column.collation) = (new.ty.clone(), new.declared, new.collation.clone());
-        }
-        layout.columns.push(new.clone());
-    }
+    layout.columns.extend(rewritten.iter().map(|change| change.new.clone()));
+    let retyped = with_new_types(table, rewritten.iter().copied());
     validation::with_stored_path(binder, |binder| {
         layout.indexes.iter_mut().try_for_each(|index| index::bind(binder, &retyped, index))
     })?;
@@ -243,6 +269,17 @@ fn rewrite(binder: &Binder<'_>, table: &Table, rewritten: &[&TypeChange], bound:
     let role = if rewritten.iter().all(|change| change.is_cast) { CopyRole::Owner } else { CopyRole::Caller };
     rebuild::rebuild(binder, table, layout, &values, role, bound);
     Ok(())
+}
+
+/// Returns a copy of `table` in which the changed columns have their new types.
+fn with_new_types<'c>(table: &Table, changes: impl Iterator<Item = &'c TypeChange>) -> Table {
+    let mut retyped = table.clone();
+    for TypeChange { old, new, .. } in changes {
+        for column in retyped.columns.iter_mut().filter(|column| column.id == old.id) {
+            (column.ty, column.declared, column.collation) = (new.ty.clone(), new.declared, new.collation.clone());
+        }
+    }
+    retyped
 }
 
 /// Rejects a dependent that cannot be adapted to a new type.

@@ -15,6 +15,7 @@ pub(crate) mod object_names;
 mod partition;
 pub(super) mod partition_member;
 mod partition_rows;
+mod rebinding;
 mod replica_identity;
 pub(super) mod topic;
 pub(super) mod view;
