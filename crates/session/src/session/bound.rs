@@ -74,6 +74,10 @@ pub(super) struct Bound {
 pub(super) struct Instance {
     pub(super) of: Arc<Prepared>,
     pub(super) constants: Vec<Value>,
+    /// The statement as it was written.
+    pub(super) sql: Arc<str>,
+    /// The client's query string, up to the end of the statement.
+    pub(super) text: Arc<str>,
 }
 
 impl Bound {
@@ -134,17 +138,20 @@ pub(super) struct Portal<'a> {
     pub(super) values: &'a [Value],
     /// The types of `values`.
     pub(super) types: &'a [SqlType],
+    /// Present if the statement is a template, and `values` are the constants of this instance.
+    pub(super) instance: Option<&'a Instance>,
 }
 
 impl<'a> Portal<'a> {
     /// Combines a statement with its parameters. An [`Instance`] becomes its template and its constants.
     pub(super) fn new(prepared: &'a Prepared, values: &'a [Value]) -> Result<Self> {
-        let (prepared, values) = match prepared.plan.downcast_ref::<Instance>() {
+        let instance = prepared.plan.downcast_ref::<Instance>();
+        let (prepared, values) = match instance {
             Some(instance) => (&*instance.of, &*instance.constants),
             None => (prepared, values),
         };
         let bound = prepared.plan.downcast_ref().ok_or_else(foreign_statement)?;
-        Ok(Portal { prepared, bound, values, types: &prepared.param_types })
+        Ok(Portal { prepared, bound, values, types: &prepared.param_types, instance })
     }
 }
 

@@ -6,10 +6,10 @@
 //! - The literals of a prepared statement keep their values, whatever the settings and the time are later.
 
 use super::block::TransactionBlock;
-use super::bound::{Bound, Portal, Syntax, foreign_statement, parameter_types};
+use super::bound::{Bound, Instance, Portal, Syntax, foreign_statement, parameter_types};
 use super::cursor::Cursors;
 use super::show;
-use super::template::Templated;
+use super::template::{self, Templated};
 use crate::commands::{cluster, explain, utility};
 use crate::shared::{CachedPattern, MAX_STATEMENT_BYTES, PlanKey};
 use crate::statement::execute;
@@ -25,6 +25,13 @@ use atoll_sql::bind::procedural;
 use atoll_sql::syntax::redact_error;
 use atoll_sql::syntax::tree::{Execute, Prepare, Statement};
 use std::sync::Arc;
+
+/// A statement that has been bound again.
+pub(super) struct Rebound {
+    pub(super) bound: Arc<Bound>,
+    /// Present if an instance can no longer use its template. This statement has no parameters, and takes its place.
+    pub(super) as_written: Option<Arc<Prepared>>,
+}
 
 /// Prepares statements for a session.
 pub(super) struct Preparer<'a> {
@@ -123,6 +130,16 @@ impl<'a> Preparer<'a> {
         Ok((target, Arc::new(plan)))
     }
 
+    /// Returns the target of an EXECUTE, as it was written if it is an instance that can no longer use its template.
+    pub(super) fn current_target(&self, target: Arc<Prepared>) -> Result<Arc<Prepared>> {
+        let portal = Portal::new(&target, &[])?;
+        if portal.instance.is_none() || portal.bound.is_valid_for(&self.catalog, self.block.identity()) {
+            return Ok(target);
+        }
+        let as_written = self.rebind(portal)?.as_written;
+        Ok(as_written.unwrap_or(target))
+    }
+
     /// Returns what `outer` runs, given the `target` of its EXECUTE.
     pub(super) fn embed(&self, target: Arc<Prepared>, outer: Portal<'_>) -> Result<Arc<Prepared>> {
         let statement = &outer.bound.syntax.statement;
@@ -161,9 +178,15 @@ impl<'a> Preparer<'a> {
     ///
     /// # Errors
     /// SQLSTATE 0A000 if the names or types of the result columns have changed, unless the client accepts any.
-    pub(super) fn rebind(&self, Portal { prepared, bound, .. }: Portal<'_>) -> Result<Arc<Bound>> {
-        if let Some(replacement) = bound.replacement(&self.catalog, self.block.identity()) {
-            return Ok(replacement);
+    pub(super) fn rebind(&self, portal: Portal<'_>) -> Result<Rebound> {
+        let Portal { prepared, bound, instance, .. } = portal;
+        if let Some(replacement) = bound.replacement(&self.catalog, self.block.identity())
+            && (instance.is_none() || template::takes_same_constants(bound, &replacement))
+        {
+            return Ok(Rebound { bound: replacement, as_written: None });
+        }
+        if let Some(instance) = instance {
+            return self.rebind_instance(portal, instance);
         }
         // Text can stand for a type that clients cannot send, which must then be inferred again.
         let declare = |(index, ty): (usize, &SqlType)| match bound.plan.as_ref()? {
@@ -175,6 +198,44 @@ impl<'a> Preparer<'a> {
         let rebound = self
             .bind_with_literals(prepared.sql.clone(), bound.syntax.clone(), &declared, bound.literals())
             .map_err(Error::without_position)?;
+        self.replace(portal, &rebound)
+    }
+
+    /// Unlike a client's parameter, a string constant does not keep its type: `'007'` must not stay the integer 7 if
+    /// its column has become `text`.
+    fn rebind_instance(&self, portal: Portal<'_>, instance: &Instance) -> Result<Rebound> {
+        let Portal { prepared, bound, .. } = portal;
+        let declared = bound.plan.as_ref().map_or(&[][..], |plan| &plan.declared_types[..]);
+        let rebound = self.bind_with_literals(prepared.sql.clone(), bound.syntax.clone(), declared, bound.literals());
+        if let Ok(rebound) = rebound
+            && template::takes_same_constants(bound, Portal::new(&rebound, &[])?.bound)
+        {
+            return self.replace(portal, &rebound);
+        }
+        let now = bound.literals().and_then(|literals| literals.now);
+        let literals = LiteralSettings { zone: bound.identity.zone.clone(), now };
+        let syntax = Arc::new(template::parse_last(&instance.text)?);
+        let as_written = self
+            .bind_with_literals(instance.sql.clone(), syntax, &[], Some(&literals))
+            .map_err(Error::without_position)?;
+        self.compare_columns(prepared, &as_written)?;
+        let bound = as_written.plan.clone().downcast().map_err(|_| foreign_statement())?;
+        Ok(Rebound { bound, as_written: Some(as_written) })
+    }
+
+    /// Lets a statement run with a new binding of its text.
+    fn replace(&self, portal: Portal<'_>, rebound: &Prepared) -> Result<Rebound> {
+        let has_same_columns = self.compare_columns(portal.prepared, rebound)?;
+        let replacement = rebound.plan.clone().downcast().map_err(|_| foreign_statement())?;
+        // Other clients share the replacement, and do not compare its columns.
+        if has_same_columns {
+            portal.bound.set_replacement(&replacement);
+        }
+        Ok(Rebound { bound: replacement, as_written: None })
+    }
+
+    /// Returns true if a new binding has the same result columns. Otherwise it fails, unless the client accepts any.
+    fn compare_columns(&self, prepared: &Prepared, rebound: &Prepared) -> Result<bool> {
         let type_of = |column: &ResultColumn| column.codec.as_ref().map_or(column.ty.pg_oid(), |codec| codec.oid());
         let describe = |column: &ResultColumn| (column.name.clone(), type_of(column));
         let has_same_columns = prepared.columns.iter().map(describe).eq(rebound.columns.iter().map(describe));
@@ -183,12 +244,7 @@ impl<'a> Preparer<'a> {
                 .routine("RevalidateCachedQuery")
                 .hint("The tables have changed since the statement was prepared. Prepare it again."));
         }
-        let replacement = rebound.plan.clone().downcast().map_err(|_| foreign_statement())?;
-        // Other clients share the replacement, and do not compare its columns.
-        if has_same_columns {
-            bound.set_replacement(&replacement);
-        }
-        Ok(replacement)
+        Ok(has_same_columns)
     }
 
     fn bind(&self, sql: Arc<str>, syntax: Arc<Syntax>, declared: &[Option<ParameterType>]) -> Result<Arc<Prepared>> {

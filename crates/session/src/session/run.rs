@@ -95,6 +95,7 @@ impl Runner<'_> {
             portal.types.iter().cloned().map(atoll_ports::session::ParameterType::Stored).map(Some).collect();
         let (target, arguments) =
             Preparer::new(self.block, self.cursors).bind_arguments(execute, &portal.bound.syntax.text, &declared)?;
+        let target = Preparer::new(self.block, self.cursors).current_target(target)?;
         let statement = Preparer::new(self.block, self.cursors).embed(target.clone(), portal)?;
         let values =
             if execute.arguments.is_empty() { vec![] } else { self.text_arguments(&arguments, portal).await? };
@@ -233,8 +234,11 @@ impl Runner<'_> {
         let mut portal = portal;
         if !portal.bound.is_valid_for(&catalog, self.block.identity()) {
             rebound = Preparer { block: self.block, cursors: self.cursors, catalog: catalog.clone() }.rebind(portal)?;
-            self.rebound = Some(rebound.clone());
-            portal.bound = &rebound;
+            self.rebound = Some(rebound.bound.clone());
+            portal = match &rebound.as_written {
+                Some(as_written) => Portal::new(as_written, &[])?,
+                None => Portal { bound: &rebound.bound, ..portal },
+            };
             if self.ensure_row_versions(txn, portal, is_first).await? {
                 return Ok(None);
             }

@@ -1,7 +1,8 @@
 //! Statements that differ only in their constants share a plan: `WHERE id = 17` runs as `WHERE id = $1`.
 //!
 //! Invariant: a statement uses its template only if each constant is certainly a valid value of its parameter's type.
-//! Otherwise it is bound as it was written, so its errors refer to the client's text.
+//! Otherwise it is bound as it was written, so its errors refer to the client's text. This must also hold for the
+//! catalog and the search path of each later run, which can give the constants other types.
 
 use super::bound::{Bound, Instance, Syntax};
 use crate::shared::{CachedPattern, MAX_STATEMENT_BYTES, PlanCache};
@@ -67,8 +68,7 @@ impl Templated {
 
     /// Parses the statement as it was written.
     pub(super) fn original(&self) -> Result<Syntax> {
-        let parsed = syntax::parse(&self.text)?.pop().ok_or_else(|| Error::internal("template has no statement"))?;
-        Ok(Syntax { statement: crate::ddl::select_into::desugar(parsed.statement), text: self.text.clone() })
+        parse_last(&self.text)
     }
 
     /// Returns the parameter types with which the template must be bound.
@@ -93,9 +93,24 @@ impl Templated {
             param_codecs: vec![],
             columns: of.columns.clone(),
             returns_rows: of.returns_rows,
-            plan: Arc::new(Instance { of, constants }),
+            plan: Arc::new(Instance { of, constants, sql: sql.clone(), text: self.text.clone() }),
         }))
     }
+}
+
+/// Parses the last statement of a query string.
+pub(super) fn parse_last(text: &Arc<str>) -> Result<Syntax> {
+    let parsed = syntax::parse(text)?.pop().ok_or_else(|| Error::internal("template has no statement"))?;
+    Ok(Syntax { statement: crate::ddl::select_into::desugar(parsed.statement), text: text.clone() })
+}
+
+/// Returns true if the constants that were converted for a template are also right for a later binding of it.
+pub(super) fn takes_same_constants(template: &Bound, rebound: &Bound) -> bool {
+    let (Some(before), Some(after)) = (&template.plan, &rebound.plan) else { return false };
+    // With the same declared types, both bindings have inferred the types of the strings.
+    before.declared_types == after.declared_types
+        && before.parameter_types == after.parameter_types
+        && treats_parameters_as_constants(rebound)
 }
 
 /// Returns false where a parameter may get another type than a constant in its place.

@@ -96,3 +96,37 @@ fn prepare_and_parse_share_names() -> io::Result<()> {
 fn prepare_and_parse_share_names_in_postgres() -> io::Result<()> {
     check_shared_names(&PostgreSql::start())
 }
+
+fn check_constants_follow_their_columns(server: &dyn Server) -> io::Result<()> {
+    let client = &mut connect(server);
+    run(client, "SET TimeZone = 'UTC'; CREATE TABLE t (id int PRIMARY KEY, code int, day date, at timestamp)");
+    for (name, sql) in [
+        ("put", "INSERT INTO t VALUES (1, '007', '2020-01-01 10:00', '2020-01-01 10:00+05')"),
+        ("by_string", "SELECT id FROM t WHERE code = '007'"),
+        ("by_number", "SELECT id FROM t WHERE code = 7"),
+        ("by_key", "SELECT id FROM t WHERE id = '01'"),
+    ] {
+        assert_eq!(parse(client, name, sql)?, [""; 0]);
+    }
+    run(client, "ALTER TABLE t ALTER code TYPE text, ALTER day TYPE timestamp, ALTER at TYPE timestamptz");
+    assert_eq!(execute(client, "put", &[])?, [""; 0]);
+    assert_eq!(rows(client, "SELECT code, day, at FROM t"), ["007,2020-01-01 10:00:00,2020-01-01 05:00:00+00"]);
+
+    run(client, "INSERT INTO t VALUES (2, '7')");
+    // The second run can use what the first has bound.
+    for _ in 0..2 {
+        assert_eq!(execute(client, "by_string", &[])?, ["1"]);
+        assert_eq!(execute(client, "by_number", &[])?, ["42883"]);
+        assert_eq!(execute(client, "by_key", &[])?, ["1"]);
+    }
+    assert_eq!(rows(client, "EXECUTE by_string"), ["1"]);
+    run(client, "CREATE TABLE found AS EXECUTE by_string");
+    assert_eq!(rows(client, "TABLE found"), ["1"]);
+    Ok(())
+}
+
+#[test]
+fn constants_of_a_prepared_statement_follow_the_types_of_their_columns() -> io::Result<()> {
+    check_constants_follow_their_columns(&PostgreSql::start())?;
+    check_constants_follow_their_columns(&Atoll::start())
+}
