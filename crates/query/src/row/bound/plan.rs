@@ -544,7 +544,10 @@ impl RowPlan {
 
     /// Returns the tables that a query reads, or `None` if its result can also depend on something else.
     pub fn dependencies(&self) -> Option<BTreeSet<RelationId>> {
-        let varies = self.any_expr(varies) || !self.sources.are_all_stored() || !self.algebra.system_times.is_empty();
+        let varies = self.any_expr(varies)
+            || self.algebra.root.operators().into_iter().any(has_varying_aggregate)
+            || !self.sources.are_all_stored()
+            || !self.algebra.system_times.is_empty();
         let scans = algebra::scans(&self.algebra.root);
         let is_repeatable = !varies && !self.writes_or_locks() && scans.iter().all(|(scan, _)| scan.sample.is_none());
         is_repeatable.then(|| scans.iter().map(|(scan, _)| RelationId(scan.table.oid)).collect())
@@ -661,12 +664,27 @@ fn varies(expr: &Expr) -> bool {
             let reads_clock = call.arguments.is_empty()
                 || call.function.name == "age"
                 || expr.ty.id == TypeId::TIMETZ
-                || expr.ty.id == TypeId::RECORD;
+                || expr.ty.id == TypeId::RECORD
+                || (call.function.implementation == "sql_json_find" && expr.ty.any(&|part| is_time(part.id)));
             call.code.is_none() || reads_clock || call.function.reads_search_settings()
         }
         ExprKind::Call(call) => call.function.volatility == Volatility::Volatile,
         ExprKind::Any(call) | ExprKind::All(call) => call.function.reads_search_settings(),
         ExprKind::Convert(Conversion::ViaText, _) => expr.ty.any(&|part| is_time(part.id)),
+        _ => false,
+    }
+}
+
+/// Returns true if an operator calls a user-defined aggregate with a function that [`varies`]. The aggregate itself is
+/// always declared immutable.
+fn has_varying_aggregate(operator: &Relation) -> bool {
+    let has_varying_step = |call: &algebra::FunctionCall| {
+        let Some(steps) = call.routine.as_ref().and_then(|routine| routine.steps.as_ref()) else { return false };
+        [&steps.transition, &steps.finish].into_iter().chain(&steps.inverse).any(|step| step.any(&mut varies))
+    };
+    match operator {
+        Relation::Aggregate(_, aggregate) => aggregate.calls.iter().any(|(_, call)| has_varying_step(&call.call)),
+        Relation::Window(_, window) => window.calls.iter().any(|(_, call)| has_varying_step(&call.call)),
         _ => false,
     }
 }

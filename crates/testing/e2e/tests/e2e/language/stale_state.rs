@@ -1,4 +1,4 @@
-//! Tests that results depend neither on rolled-back DDL nor on which session refreshes a materialized view.
+//! Tests that results do not depend on rolled-back DDL, earlier runs, or which session refreshes a materialized view.
 
 use atoll_e2e::cluster::Cluster;
 use atoll_e2e::server::Atoll;
@@ -65,4 +65,26 @@ fn refresh_uses_settings_of_creating_session() {
     // Without the `refresh` option, the refreshing session's settings apply, as in PostgreSQL.
     run(&mut utc, "REFRESH MATERIALIZED VIEW manual");
     assert_eq!(rows(&mut utc, "SELECT day, parsed FROM manual"), ["2024-05-31,2001-02-01"]);
+}
+
+#[test]
+fn result_cache_skips_aggregates_and_paths_that_vary() {
+    let server = Atoll::start();
+    let client = &mut connect(&server);
+    run(
+        client,
+        r#"CREATE TABLE t (n int, doc jsonb) WITH (cache_ttl = '10 min');
+           INSERT INTO t VALUES (1, '"now"'), (2, '"now"');
+           CREATE FUNCTION add_scaled(int, int) RETURNS int STABLE LANGUAGE plpgsql AS
+             $$BEGIN RETURN coalesce($1, 0) + $2 * current_setting('app.scale')::int; END$$;
+           CREATE AGGREGATE scaled_sum(int) (sfunc = add_scaled, stype = int)"#,
+    );
+    for (scale, total) in [(1, "3"), (2, "6")] {
+        run(client, &format!("SET app.scale = {scale}"));
+        assert_eq!(rows(client, "SELECT scaled_sum(n) FROM t"), [total]);
+        assert_eq!(rows(client, "SELECT scaled_sum(n) OVER () FROM t"), [total, total]);
+    }
+    let query = "SELECT JSON_VALUE(doc, '$' RETURNING timestamptz) FROM t";
+    let first = rows(client, query);
+    assert_ne!(rows(client, query), first);
 }
