@@ -1,6 +1,6 @@
 //! Automatic refresh of materialized views.
 //!
-//! Invariant: a refresh is skipped only if the view's query would certainly read the same rows as last time.
+//! Invariant: a refresh is skipped only if the view's query would certainly have the same result as last time.
 
 use super::internal::{finish_transaction, run_statement};
 use super::rounds::{POLL_INTERVAL, next_round};
@@ -15,12 +15,36 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 /// A fingerprint of the inputs of a view's query.
-#[derive(PartialEq, Eq)]
+#[derive(PartialEq)]
 struct RefreshInputs {
     /// The modification counter of each fragment that the query reads.
     versions: Vec<(FragmentId, u64)>,
     /// The text of the query and of the views that it uses.
     queries: Vec<String>,
+    definitions: UsableDefinitions,
+}
+
+/// A catalog that is compared only in the parts on which the result of a query can depend. Its version would not do,
+/// because each refresh changes that.
+struct UsableDefinitions(Arc<Catalog>);
+
+impl PartialEq for UsableDefinitions {
+    fn eq(&self, other: &Self) -> bool {
+        let own = &self.0;
+        let other = &other.0;
+        let own_columns = own.tables().values().map(|table| &table.columns);
+        let other_columns = other.tables().values().map(|table| &table.columns);
+        Arc::ptr_eq(own, other)
+            || (own.routines() == other.routines()
+                && own.types() == other.types()
+                && own.collations() == other.collations()
+                && own.auxiliaries() == other.auxiliaries()
+                && own.row_security() == other.row_security()
+                && own.view_options() == other.view_options()
+                && own.roles() == other.roles()
+                && own.access() == other.access()
+                && own_columns.eq(other_columns))
+    }
 }
 
 /// Returns the time of a view's next automatic refresh. A view created WITH NO DATA has none until it has been
@@ -48,8 +72,9 @@ pub(super) async fn run(engine: Weak<EngineShared>, id: RelationId, job: JobHand
             let inputs = Box::pin(current_inputs(&engine, &catalog, id)).await;
             if inputs.is_none() || inputs != last_inputs {
                 result = Box::pin(run_refresh(&engine, &catalog, id, &table.name)).await;
-                last_inputs = inputs.filter(|_| result.is_ok());
             }
+            // Equal inputs are replaced too, so that the next comparison is likely to see the same catalog.
+            last_inputs = inputs.filter(|_| result.is_ok());
         }
         delay = job.record_round(result, POLL_INTERVAL);
     }
@@ -74,7 +99,7 @@ async fn current_inputs(engine: &Arc<EngineShared>, catalog: &Arc<Catalog>, id: 
     let (_, plan) = materialized::bind_view(&cx, catalog.security().owner_of(id), view).ok()?;
     let views = plan.accesses().iter().filter_map(|access| catalog.views().get(&RelationId(access.table.oid)));
     let queries = std::iter::once(&view.query).chain(views.map(|view| &view.query)).cloned().collect();
-    let mut inputs = RefreshInputs { versions: vec![], queries };
+    let mut inputs = RefreshInputs { versions: vec![], queries, definitions: UsableDefinitions(catalog.clone()) };
     for table in plan.dependencies()?.iter().filter_map(|id| catalog.tables().get(id)) {
         for fragment in &table.fragments {
             let is_embedded = |site| catalog.sites().get(site).is_some_and(|site| site.engine == SiteEngine::Embedded);

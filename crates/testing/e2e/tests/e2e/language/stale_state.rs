@@ -88,3 +88,30 @@ fn result_cache_skips_aggregates_and_paths_that_vary() {
     let first = rows(client, query);
     assert_ne!(rows(client, query), first);
 }
+
+#[test]
+fn automatic_refresh_follows_changed_definitions() {
+    let server = Atoll::start();
+    let client = &mut connect(&server);
+    run(
+        client,
+        "CREATE TYPE mood AS ENUM ('sad'); CREATE TABLE t (n int, m mood); INSERT INTO t VALUES (1, 'sad');
+         CREATE FUNCTION scaled(int) RETURNS int IMMUTABLE LANGUAGE sql AS 'SELECT $1 * 2';
+         CREATE ROLE ann; GRANT SELECT ON t TO ann;
+         CREATE MATERIALIZED VIEW v WITH (refresh = '1 s') AS SELECT scaled(n), m::text, to_jsonb(t) ? 'k' AS k FROM t;
+         ALTER MATERIALIZED VIEW v OWNER TO ann",
+    );
+    // The first automatic refresh is never skipped.
+    run(client, "UPDATE t SET n = 2");
+    await_query_result(client, "TABLE v", &["4,sad,f"]);
+    for (change, row) in [
+        ("CREATE OR REPLACE FUNCTION scaled(int) RETURNS int IMMUTABLE LANGUAGE sql AS 'SELECT $1 * 3'", "6,sad,f"),
+        ("ALTER TYPE mood RENAME VALUE 'sad' TO 'blue'", "6,blue,f"),
+        ("ALTER TABLE t ADD k int", "6,blue,t"),
+    ] {
+        run(client, change);
+        await_query_result(client, "TABLE v", &[row]);
+    }
+    run(client, "ALTER TABLE t ENABLE ROW LEVEL SECURITY");
+    await_query_result(client, "SELECT count(*) FROM v", &["0"]);
+}
