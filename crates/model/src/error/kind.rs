@@ -302,7 +302,7 @@ kinds! {
     ConfigurationFile = "F0000", "config_file_error";
     /// Reading or writing files failed.
     Io = "58030", "io_error";
-    /// A file of COPY does not exist.
+    /// A file of COPY, or a library, does not exist.
     UndefinedFile = "58P01", "undefined_file";
     /// The row versions that a snapshot needs are no longer stored.
     SnapshotTooOld = "72000", "snapshot_too_old";
