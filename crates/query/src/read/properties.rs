@@ -7,6 +7,10 @@
 //! An outer join can also replace a constant with NULL. DataFusion 56 accounts for that, so hiding more than the order
 //! of a nullable input is only a precaution.
 //!
+//! To avoid a sort, DataFusion 56 merges the partitions in order wherever a node below gathers them. It gives the
+//! sort's limit to that merge, so a window or an OFFSET in between would see too few rows. The order is hidden from
+//! such a sort.
+//!
 //! Invariant: after join selection, the inputs of joins report only properties that also hold for the join's output.
 
 use datafusion_common::config::ConfigOptions;
@@ -23,9 +27,11 @@ use datafusion_physical_plan::filter_pushdown::{
 };
 use datafusion_physical_plan::joins::{HashJoinExec, NestedLoopJoinExec};
 use datafusion_physical_plan::projection::{ProjectionExec, make_with_child};
+use datafusion_physical_plan::sorts::sort::SortExec;
 use datafusion_physical_plan::statistics::ChildStats;
 use datafusion_physical_plan::{
-    DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties, StatisticsArgs, replace_children_if_necessary,
+    DisplayAs, DisplayFormatType, Distribution, ExecutionPlan, PlanProperties, StatisticsArgs,
+    replace_children_if_necessary,
 };
 use std::fmt;
 use std::sync::Arc;
@@ -102,6 +108,10 @@ fn has_zero_as_constant(node: &Arc<dyn ExecutionPlan>) -> bool {
 
 /// Returns the properties to hide for each input of a node.
 fn properties_to_hide(node: &Arc<dyn ExecutionPlan>) -> Vec<Option<HiddenProperties>> {
+    if let Some(sort) = node.downcast_ref::<SortExec>() {
+        let may_limit_merge = sort.fetch().is_some() && gathers_in_any_order(sort.input());
+        return vec![may_limit_merge.then_some(HiddenProperties::Order)];
+    }
     let join = node.downcast_ref::<HashJoinExec>().map(HashJoinExec::join_type);
     match join.or_else(|| node.downcast_ref::<NestedLoopJoinExec>().map(NestedLoopJoinExec::join_type)) {
         Some(JoinType::Inner) => vec![Some(HiddenProperties::Order), None],
@@ -111,6 +121,22 @@ fn properties_to_hide(node: &Arc<dyn ExecutionPlan>) -> Vec<Option<HiddenPropert
         // The other join types return rows of only one input.
         _ => vec![],
     }
+}
+
+/// Returns true if the order of a node's rows comes from an operator that needs its input in one partition, but in no
+/// particular order.
+fn gathers_in_any_order(node: &Arc<dyn ExecutionPlan>) -> bool {
+    let keeps_order = node.maintains_input_order();
+    let distributions = node.input_distribution_requirements().into_per_child();
+    let orders = node.required_input_ordering();
+    node.children().into_iter().enumerate().any(|(index, input)| {
+        let known = &input.properties().eq_properties;
+        let needs_order = orders[index]
+            .as_ref()
+            .is_some_and(|order| order.first().iter().any(|key| known.is_expr_constant(&key.expr).is_none()));
+        let gathers = matches!(distributions[index], Distribution::SinglePartition);
+        keeps_order[index] && ((gathers && !needs_order) || gathers_in_any_order(input))
+    })
 }
 
 /// A pass-through node that hides some properties of its input.
