@@ -343,6 +343,10 @@ impl SqlWriter for Writer<'_> {
         check_not_encoded(value)?;
         let sql = self.expr(value)?;
         Ok(match ty {
+            // As a sort key or a grouping key, a bare integer would be the position of a result column.
+            SqlType::Int2 | SqlType::Int4 | SqlType::Int8 if matches!(value, SiteExpr::Value(..)) => {
+                format!("({sql} + 0)")
+            }
             SqlType::Int2 | SqlType::Int4 | SqlType::Int8 => sql,
             SqlType::Float8 => format!("CAST({sql} AS DOUBLE)"),
             SqlType::Numeric(_) => {
