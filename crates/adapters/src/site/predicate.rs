@@ -222,7 +222,7 @@ pub(super) fn has_more_digits(ty: &SqlType, value: &Value) -> bool {
 }
 
 /// Truncates a time value to the type's precision. Returns `None` if it has no extra digits.
-fn truncate_to_precision(ty: &SqlType, value: &Value) -> Option<Value> {
+pub(super) fn truncate_to_precision(ty: &SqlType, value: &Value) -> Option<Value> {
     let digits = ty.second_digits().filter(|_| has_more_digits(ty, value))?;
     let unit = 10i64.pow(u32::from(MAX_SECOND_DIGITS - digits));
     let truncate = |micros: i64| micros - micros.rem_euclid(unit);

@@ -9,6 +9,8 @@
 //! * The server sorts NULLs first. Where they must come last, `x IS NULL` is added as a preceding sort key.
 //! * The server uses 64-bit integer arithmetic. For a narrower type, a constant is added and subtracted again, so that
 //!   an out-of-range result overflows 64 bits and the server reports an error.
+//! * MariaDB finds a `min` or `max` in an index with a bound that it has converted to the column's type. A column is
+//!   therefore compared directly only with bounds that it can hold.
 //! * A decimal product with more digits than the server supports would be truncated, so it is rejected.
 //! * A `TINYINT(1)` in an adopted table may hold a value other than 0 or 1. That raises an out-of-range error, as it
 //!   does in a scan.
@@ -27,7 +29,7 @@ use super::types::{self, index_length_limit};
 use super::values::{encode, unstorable};
 use crate::site::columns;
 use crate::site::index_columns;
-use crate::site::predicate::has_more_digits;
+use crate::site::predicate::{has_more_digits, truncate_to_precision};
 use crate::site::select::{SqlWriter, check_single_replica_sources, comparison, operation};
 use arrow_schema::SchemaRef;
 use atoll_model::{Error, Result, SqlType, UNCONSTRAINED_SCALE, Value, text};
@@ -308,7 +310,21 @@ impl SqlWriter for Writer<'_> {
         if operator == Comparison::Equal {
             self.check_equality(left, right)?;
         }
-        Ok(format!("({} {} {})", self.expr(left)?, comparison(operator), self.expr(right)?))
+        let is_ordering = !matches!(operator, Comparison::Equal | Comparison::NotEqual);
+        let is_less = matches!(operator, Comparison::Less | Comparison::LessOrEqual);
+        // No value of the column lies between a bound and its truncated form.
+        if is_ordering && let Some(bound) = truncated_bound(left, right) {
+            return self.compare(if is_less { Comparison::LessOrEqual } else { Comparison::Greater }, left, &bound);
+        }
+        if is_ordering && let Some(bound) = truncated_bound(right, left) {
+            return self.compare(if is_less { Comparison::Less } else { Comparison::GreaterOrEqual }, &bound, right);
+        }
+        let operand = |own: &SiteExpr, other: &SiteExpr| -> Result<String> {
+            let sql = self.expr(own)?;
+            // COALESCE hides the column from the server's search for an index.
+            Ok(if is_ordering && may_exceed_column(own, other) { format!("coalesce({sql})") } else { sql })
+        };
+        Ok(format!("({} {} {})", operand(left, right)?, comparison(operator), operand(right, left)?))
     }
 
     fn like(&self, value: &SiteExpr, pattern: &SiteExpr) -> Result<String> {
@@ -445,6 +461,26 @@ fn alternatives(expr: &SiteExpr) -> Vec<&SiteExpr> {
         }
         _ => vec![],
     }
+}
+
+/// Returns a time constant without the fractional digits that a column lacks, if it has any.
+fn truncated_bound(column: &SiteExpr, bound: &SiteExpr) -> Option<SiteExpr> {
+    let (SiteExpr::Column { ty, .. }, SiteExpr::Value(bound_type, value)) = (column, bound) else { return None };
+    Some(SiteExpr::Value(bound_type.clone(), truncate_to_precision(ty, value)?))
+}
+
+/// Returns true if the server sees a column and a constant bound that the column might be unable to hold.
+fn may_exceed_column(operand: &SiteExpr, bound: &SiteExpr) -> bool {
+    let may_not_fit = match operand {
+        SiteExpr::Widen(_, SqlType::Int4 | SqlType::Int8) => true,
+        SiteExpr::Column { ty, .. } => ty.second_digits().is_some() && !matches!(bound, SiteExpr::Value(..)),
+        _ => false,
+    };
+    may_not_fit && is_constant(bound)
+}
+
+fn is_constant(expr: &SiteExpr) -> bool {
+    !matches!(expr, SiteExpr::Column { .. }) && expr.children().into_iter().all(is_constant)
 }
 
 /// Returns true if the server can compute with the type as Atoll does, and does not merely store it.
