@@ -99,7 +99,8 @@ fn generates_expected_sql() -> TestResult {
         ),
         (
             filtered(&managed, like(&managed, "a%")),
-            "SELECT s0.`c1` FROM `app`.`f7` s0 WHERE (s0.`c2` LIKE 'a%' ESCAPE X'5C')",
+            "SELECT s0.`c1` FROM `app`.`f7` s0 \
+             WHERE ((s0.`c2` >= 'a') AND (s0.`c2` < 'b') AND concat(s0.`c2`) LIKE 'a%' ESCAPE X'5C')",
         ),
         (
             filtered(&external, like(&external, "a\\_")),

@@ -11,6 +11,7 @@
 //!   an out-of-range result overflows 64 bits and the server reports an error.
 //! * MariaDB finds a `min` or `max` in an index with a bound that it has converted to the column's type. A column is
 //!   therefore compared directly only with bounds that it can hold.
+//! * For `LIKE`, MariaDB reads too small a range of an index. The column is hidden from it, and the range is explicit.
 //! * A decimal product with more digits than the server supports would be truncated, so it is rejected.
 //! * A `TINYINT(1)` in an adopted table may hold a value other than 0 or 1. That raises an out-of-range error, as it
 //!   does in a scan.
@@ -220,6 +221,20 @@ impl Writer<'_> {
         Ok(outer || !layout.table.columns[*position].not_null && !layout.key.contains(position))
     }
 
+    /// Writes comparisons that are true for every value that begins with `prefix`.
+    fn prefix_range(&self, value: &SiteExpr, prefix: &str) -> Result<Vec<String>> {
+        let mut characters = prefix.chars();
+        let Some(last) = characters.next_back() else { return Ok(vec![]) };
+        let bound = |operator: Comparison, text: String| {
+            self.compare(operator, value, &SiteExpr::Value(SqlType::Text, Value::Text(text)))
+        };
+        let mut conditions = vec![bound(Comparison::GreaterOrEqual, prefix.to_owned())?];
+        if let Some(next) = char::from_u32(u32::from(last) + 1) {
+            conditions.push(bound(Comparison::Less, format!("{}{next}", characters.as_str()))?);
+        }
+        Ok(conditions)
+    }
+
     /// Writes a text expression as a character string, so that it is matched character by character.
     fn as_character_string(&self, expr: &SiteExpr) -> Result<String> {
         let sql = self.expr(expr)?;
@@ -328,15 +343,23 @@ impl SqlWriter for Writer<'_> {
     }
 
     fn like(&self, value: &SiteExpr, pattern: &SiteExpr) -> Result<String> {
-        match pattern {
-            SiteExpr::Value(_, Value::Null) => {}
+        let prefix = match pattern {
+            SiteExpr::Value(_, Value::Null) => "",
             SiteExpr::Value(_, Value::Text(text)) if ends_with_escape(text) => {
                 return not_pushable("a pattern that ends with a backslash");
             }
-            SiteExpr::Value(_, Value::Text(_)) => {}
+            SiteExpr::Value(_, Value::Text(text)) => text.split(['%', '_', '\\']).next().unwrap_or_default(),
             _ => return not_pushable("LIKE with a pattern that is not a constant"),
+        };
+        let mut text = self.as_character_string(value)?;
+        let mut conditions = vec![];
+        if matches!(value, SiteExpr::Column { .. }) && self.is_character_string(value)? {
+            // MariaDB's own range ends at the prefix and U+FFFF. In a join, it can use another column's index.
+            text = format!("concat({text})");
+            conditions = self.prefix_range(value, prefix)?;
         }
-        Ok(format!("({} LIKE {} ESCAPE X'5C')", self.as_character_string(value)?, self.as_character_string(pattern)?))
+        conditions.push(format!("{text} LIKE {} ESCAPE X'5C'", self.as_character_string(pattern)?));
+        Ok(format!("({})", conditions.join(" AND ")))
     }
 
     fn arithmetic(&self, operator: Arithmetic, left: &SiteExpr, right: &SiteExpr, ty: &SqlType) -> Result<String> {
