@@ -14,6 +14,7 @@ mod routes;
 mod row_executor;
 mod segments;
 mod small_plans;
+mod stacked_operators;
 mod statistics;
 mod tpch;
 mod vectors;
