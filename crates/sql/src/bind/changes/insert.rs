@@ -240,7 +240,7 @@ fn bind_on_conflict(b: &mut Binder<'_>, table: &TargetTable, clause: &tree::OnCo
         table.assigned_column(table.named().0.listed_index(position)).ok().map(|index| (name.clone(), existing[index]))
     });
     b.scopes.current().items = vec![Item { columns: stored.collect(), ..item.clone() }];
-    let keys = conflict_target::keys(b, &table.table, &existing, clause)?;
+    let keys = table.read_directly(b, |b| conflict_target::keys(b, &table.table, &existing, clause))?;
     b.scopes.current().items = vec![item];
     let ConflictAction::Update { assignments, filter } = &clause.action else {
         return Ok(OnConflict { keys, update: None });

@@ -114,6 +114,20 @@ impl TargetTable {
         Ok((from::declare(b, item, self.alias.as_ref())?, rows.into_iter().flat_map(|row| row.columns).collect()))
     }
 
+    /// Binds a clause that names the table's own columns instead of those of the views. The named relation counts as
+    /// read too, because that decides whether the statement needs the privilege and the policies for SELECT.
+    pub fn read_directly<T>(&self, b: &mut Binder<'_>, bind: impl FnOnce(&mut Binder<'_>) -> Result<T>) -> Result<T> {
+        // Binding a view has already recorded the columns of its query.
+        let earlier = b.accesses[self.access].select.take();
+        let result = bind(b);
+        if let Some(columns) = std::mem::replace(&mut b.accesses[self.access].select, earlier) {
+            let copies = columns.iter().flat_map(|index| self.copies(0, *index));
+            b.accesses[self.named().1].select.get_or_insert_default().extend(copies);
+            b.accesses[self.access].select.get_or_insert_default().extend(columns);
+        }
+        result
+    }
+
     /// Resolves the target of an assignment.
     pub fn column_index(&self, Identifier { name, position }: &Identifier) -> Result<usize> {
         let (named, _) = self.named();

@@ -33,6 +33,10 @@ pub(super) fn table_oid(
     if table.view.is_some() || table.oid == 0 {
         return Ok(None);
     }
+    // Even a constant reads the row, so a change needs the privilege and the policies for SELECT.
+    if let Some(access) = columns.first().and_then(|(_, column)| b.columns.info(*column).access) {
+        b.accesses[access].select.get_or_insert_default();
+    }
     let constant = |oid| Expr::new(ExprKind::Constant(Datum::Oid(oid)), TypeId::OID, position);
     let value = match b.schema.table_oid(&table) {
         TableOid::Fixed(oid) => constant(oid),
