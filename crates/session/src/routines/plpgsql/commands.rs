@@ -20,9 +20,10 @@ use std::sync::Arc;
 
 type Rows = (Arc<RowType>, RowSpool, Option<Arc<RowTracker>>);
 
-async fn run(i: &mut Interpreter<'_>, command: &Command, row_ids: RowIds) -> Result<Output> {
+/// Runs a statement. `max_rows` applies only to a static query.
+async fn run(i: &mut Interpreter<'_>, command: &Command, max_rows: Option<usize>, row_ids: RowIds) -> Result<Output> {
     let (text, parameters) = match command {
-        Command::Static(sql) => return i.run_tracked(sql, None, row_ids).await,
+        Command::Static(sql) => return i.run_tracked(sql, max_rows, row_ids).await,
         Command::Dynamic { text, parameters } => (text, parameters),
     };
     let text = i.text(text).await?.ok_or_else(|| null_error("query string argument of EXECUTE is null"))?;
@@ -81,7 +82,7 @@ fn parse(i: &Interpreter<'_>, text: &str, value_count: usize, row_ids: RowIds) -
 
 /// Runs a statement that must return rows.
 pub(super) async fn rows(i: &mut Interpreter<'_>, command: &Command, row_ids: RowIds) -> Result<Rows> {
-    require_rows(run(i, command, row_ids).await?)
+    require_rows(run(i, command, None, row_ids).await?)
 }
 
 fn require_rows(output: Output) -> Result<Rows> {
@@ -98,11 +99,15 @@ pub(super) async fn run_into(i: &mut Interpreter<'_>, command: &Command, into: O
         i.set_found(true);
         return Ok(());
     }
-    let Output { columns, rows, count, procedure, .. } = run(i, command, RowIds::None).await?;
+    let max_rows = into.and_then(|into| into.max_rows);
+    let Output { columns, rows, count, procedure, .. } = run(i, command, max_rows, RowIds::None).await?;
     let has_several = rows.len() > 1;
     let first = rows.into_iter().next().transpose()?;
     let mut is_change = false;
-    i.row_count = count;
+    if sets_row_count(command) {
+        // A query with a change in WITH runs to its end.
+        i.row_count = max_rows.map_or(count, |max_rows| count.min(max_rows as u64));
+    }
     if let Command::Static(sql) = command {
         if let Some(procedure) = procedure {
             let row = Typed::row(&columns.unwrap_or_default(), first.unwrap_or_default())?;
@@ -120,7 +125,7 @@ pub(super) async fn run_into(i: &mut Interpreter<'_>, command: &Command, into: O
                 .hint("If you want to discard the results of a SELECT, use PERFORM instead."));
         }
     }
-    let Some(IntoClause { targets, strict }) = into else { return Ok(()) };
+    let Some(IntoClause { targets, strict, .. }) = into else { return Ok(()) };
     let columns =
         columns.ok_or_else(|| Error::new(ErrorKind::Syntax, "INTO used with a command that cannot return data"))?;
     if *strict && first.is_none() {
@@ -131,6 +136,11 @@ pub(super) async fn run_into(i: &mut Interpreter<'_>, command: &Command, into: O
             .hint("Make sure the query returns a single row, or use LIMIT 1."));
     }
     i.assign_row(targets, Typed::row(&columns, first.unwrap_or_default())?).await
+}
+
+/// Returns false for CALL and DO, which leave ROW_COUNT unchanged.
+fn sets_row_count(command: &Command) -> bool {
+    !matches!(command, Command::Static(sql) if matches!(&*sql.statement, Statement::Call(_) | Statement::Do { .. }))
 }
 
 /// Returns the variables that CALL passes for the output parameters.

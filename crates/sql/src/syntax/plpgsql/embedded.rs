@@ -81,7 +81,7 @@ fn using(s: &mut State<'_>) -> Result<Vec<Sql>> {
 }
 
 fn into(s: &mut State<'_>) -> Result<Option<IntoClause>> {
-    s.after("into", |s| Ok(IntoClause { strict: s.p.eat_word("strict"), targets: s.targets()? }))
+    s.after("into", |s| Ok(IntoClause { strict: s.p.eat_word("strict"), targets: s.targets()?, max_rows: None }))
 }
 
 /// Parses the rest of EXECUTE, whose INTO and USING clauses can have either order.
@@ -126,8 +126,12 @@ pub(super) fn statement_with_into(s: &mut State<'_>) -> Result<StatementKind> {
     text.push_str(&s.p.text()[start..s.p.offset()]);
     let mut sql = statement_from(s, text.trim_end())?;
     // The query must not compute or lock rows that INTO ignores.
-    if let (Some(receiver), Statement::Dml(Dml::Query(query))) = (&receiver, &mut *sql.statement) {
-        query.limit.get_or_insert_with(|| build::integer(1 + i32::from(receiver.strict)));
+    if let (Some(receiver), Statement::Dml(Dml::Query(query))) = (&mut receiver, &mut *sql.statement) {
+        if query.limit.is_some() {
+            receiver.max_rows = Some(1 + usize::from(receiver.strict));
+        } else {
+            query.limit = Some(build::integer(1 + i32::from(receiver.strict)));
+        }
     }
     Ok(match current_of(s, &mut sql)? {
         Some(current) => StatementKind::RunAtCursor(Box::new(current), Command::Static(sql), receiver),

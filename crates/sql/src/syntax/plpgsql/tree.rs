@@ -93,6 +93,8 @@ impl From<VariableId> for Target {
 pub struct IntoClause {
     pub targets: Vec<Target>,
     pub strict: bool,
+    /// The number of rows after which a query stops although its own LIMIT may be higher.
+    pub max_rows: Option<usize>,
 }
 
 /// A statement that the program runs.
