@@ -72,8 +72,8 @@ impl PartialAggregateCache {
         Ok(plan)
     }
 
-    /// Returns the partial results of all fragments, computing those that are not cached. Returns `None` if they are
-    /// too large.
+    /// Returns the partial results of the needed fragments, computing those that are not cached. Returns `None` if they
+    /// are too large.
     async fn get_or_compute(
         &self,
         cx: &Refresh<'_>,
@@ -83,7 +83,7 @@ impl PartialAggregateCache {
         let table = &aggregate.table.table;
         let mut all_batches = vec![];
         let mut total_bytes = 0;
-        for fragment_index in aggregate.table.all_fragments() {
+        for fragment_index in aggregate.needed_fragments() {
             let key = (plan_key.clone(), fragment_index);
             let version = cx.txn.versions(&[FragmentRef { table: table.clone(), position: fragment_index }]).await?;
             let cached = self

@@ -55,10 +55,21 @@ impl PerFragmentAggregate {
         Ok(aggregates)
     }
 
+    /// Returns the fragments whose partial results can affect the query.
+    pub(crate) fn needed_fragments(&self) -> Vec<usize> {
+        let mut fragments = self.table.all_fragments();
+        if let Some(implied) = &self.table.implied {
+            fragments.retain(|position| implied.contains(position));
+        }
+        fragments
+    }
+
     /// Returns the partial aggregate over one fragment.
     pub(crate) fn partial_for_fragment(&self, fragment_index: usize) -> Result<LogicalPlan> {
         let mut table = self.table.clone();
         table.fragments = Some(vec![fragment_index]);
+        // Queries with other conditions on other tables share the result.
+        table.implied = None;
         let source = Arc::new(table);
         let narrowed = rewriting::plan_up(self.partial.clone(), &mut |mut node| {
             if let LogicalPlan::TableScan(scan) = &mut node {
@@ -69,7 +80,7 @@ impl PerFragmentAggregate {
         narrowed.data()
     }
 
-    /// Replaces the aggregate in `plan` with one that combines the partial results of all fragments.
+    /// Replaces the aggregate in `plan` with one that combines the partial results of the needed fragments.
     pub(crate) fn replace(&self, plan: LogicalPlan, partials: Vec<RecordBatch>) -> Result<LogicalPlan> {
         let schema = partials.first().map_or_else(|| self.partial.schema().inner().clone(), RecordBatch::schema);
         let rows = Arc::new(ComputedRows::ready(schema, partials)?);
