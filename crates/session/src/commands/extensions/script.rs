@@ -2,7 +2,7 @@
 //!
 //! Invariant: a name that replaces a placeholder stays one name, even within a string or a function's body.
 
-use crate::ddl::extension::needs_c;
+use crate::ddl::routine::needs_c;
 use crate::ddl::select_into;
 use crate::statement::Script;
 use atoll_model::text::check_text;

@@ -104,12 +104,6 @@ fn denied(name: &str, verb: &str, is_trusted: bool) -> Error {
         .hint(format!("Must {requirement} to {verb} this extension."))
 }
 
-/// Returns the error for a script that declares something in C.
-pub(crate) fn needs_c(kind: ErrorKind, extension: &str) -> Error {
-    Error::new(kind, format!("extension \"{extension}\" needs language C, which is not supported"))
-        .hint("Only extensions that are written in SQL and PL/pgSQL can be installed from files.")
-}
-
 /// Earlier releases know neither `cube` nor the versions, members and dependents of extensions.
 pub(super) fn check_upgraded(binder: &Binder<'_>) -> Result<()> {
     if binder.is_upgraded { Ok(()) } else { Err(awaits_upgrade()) }

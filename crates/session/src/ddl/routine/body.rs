@@ -3,10 +3,9 @@
 //! Invariant: a body in the SQL standard's form is always bound. A body in a string is checked only while
 //! `check_function_bodies` is on, so that a dump can define functions before their tables.
 
-use super::errors::invalid;
+use super::errors::{invalid, needs_c};
 use crate::ddl::Binder;
 use crate::ddl::clauses::stored;
-use crate::ddl::extension::needs_c;
 use atoll_model::{CatalogCommand, Error, ErrorKind, Result, Routine, RoutineBody};
 use atoll_query::routines::{self, Code};
 use atoll_query::schema::{CatalogSchema, Definitions};

@@ -12,6 +12,7 @@ mod options;
 mod signature;
 
 pub(crate) use body::body_in;
+pub(crate) use errors::needs_c;
 pub(super) use operator::{find_cast, find_operator};
 pub(crate) use options::setting_value;
 pub(super) use signature::find;
