@@ -226,7 +226,8 @@ fn check_interrupts(local: &mut Client, remote: &mut Client) {
             run(local, &format!("SELECT {function}({pid})"));
         });
     }
-    assert_eq!(rows(local, "SELECT balance FROM accounts WHERE id = 6 FOR UPDATE"), ["10.00"]);
+    // The client gets its error before the statement has stopped at the leader, so a wait here could close a cycle.
+    await_query_result(local, "SELECT balance FROM accounts WHERE id = 6 FOR UPDATE SKIP LOCKED", &["10.00"]);
     run(local, "ROLLBACK");
 }
 
