@@ -38,10 +38,12 @@ const MIN_SLICE_BYTES: usize = 4 << 20;
 /// Slices grow if they take less time than this, and shrink if they take twice as long.
 const TARGET_SLICE_DURATION: Duration = Duration::from_millis(500);
 
-/// The size of the single chunks before the first slice, and after one that was not ingested. It doubles with each
-/// further failure. A small table thus needs no slice.
+/// The size of the single chunks before the first slice, and after one that was too small to be ingested. A small table
+/// thus needs no slice.
 const MIN_BACKOFF_BYTES: usize = 1 << 20;
-const MAX_BACKOFF_BYTES: usize = 256 << 20;
+
+/// Their size after a rollback. Each attempt on busy rows delays a writer, and wastes the work of a slice.
+const ROLLBACK_BACKOFF_BYTES: usize = 128 << 20;
 
 /// The interval at which a slice checks whether a transaction waits for it.
 const CHECK_INTERVAL: Duration = Duration::from_millis(25);
@@ -61,6 +63,10 @@ fn min_slice_rows() -> usize {
 
 fn min_backoff_bytes() -> usize {
     probes::threshold("slices: bytes before the first slice", 0, MIN_BACKOFF_BYTES)
+}
+
+fn rollback_backoff_bytes() -> usize {
+    probes::threshold("slices: bytes after a rollback", 1, ROLLBACK_BACKOFF_BYTES)
 }
 
 /// The size of a slice, or the limit on it.
@@ -135,13 +141,11 @@ pub(super) struct SliceSizer {
     rows: usize,
     /// The size of the single chunks that must precede the next slice.
     pending_bytes: usize,
-    /// The value of `pending_bytes` after the next failure.
-    backoff_bytes: usize,
 }
 
 impl Default for SliceSizer {
     fn default() -> Self {
-        SliceSizer { rows: min_slice_rows(), pending_bytes: min_backoff_bytes(), backoff_bytes: min_backoff_bytes() }
+        SliceSizer { rows: min_slice_rows(), pending_bytes: min_backoff_bytes() }
     }
 }
 
@@ -172,12 +176,13 @@ impl SliceSizer {
         let outcome = slice.fill_and_commit(fill).await;
         // This has no effect after a commit.
         slice.txn.rollback();
-        if matches!(outcome, Ok(Some((_, true)))) {
-            probes::rare("slices: a slice is ingested");
-            self.resize(started_at.elapsed());
-            self.backoff_bytes = min_backoff_bytes();
-        } else {
-            self.back_off();
+        match outcome {
+            Ok(Some((_, true))) => {
+                probes::rare("slices: a slice is ingested");
+                self.resize(started_at.elapsed());
+            }
+            Ok(Some((_, false))) => self.back_off(min_backoff_bytes()),
+            Ok(None) | Err(_) => self.back_off(rollback_backoff_bytes()),
         }
         Ok(outcome?.map(|(filled, _)| filled))
     }
@@ -195,10 +200,9 @@ impl SliceSizer {
         }
     }
 
-    fn back_off(&mut self) {
+    fn back_off(&mut self, bytes: usize) {
         self.rows = min_slice_rows();
-        self.pending_bytes = self.backoff_bytes.max(1);
-        self.backoff_bytes = (self.pending_bytes * 2).min(MAX_BACKOFF_BYTES);
+        self.pending_bytes = bytes.max(1);
     }
 }
 
@@ -214,7 +218,7 @@ mod tests {
         sizer.resize(Duration::from_secs(2));
         assert_eq!(sizer.rows, MAX_SLICE_ROWS / 2);
 
-        (0..3).for_each(|_| sizer.back_off());
+        sizer.back_off(4 * MIN_BACKOFF_BYTES);
         sizer.record_chunk(MIN_BACKOFF_BYTES);
         assert_eq!((sizer.rows, sizer.pending_bytes), (MIN_SLICE_ROWS, 3 * MIN_BACKOFF_BYTES));
     }
