@@ -3,10 +3,13 @@
 //! An external database checks a unique index after each row. Atoll's site interface requires the check only after a
 //! whole batch of changes, so two rows may swap their values. If several updates change unique values, they are
 //! therefore executed by deleting all the old rows and inserting the new ones.
+//!
+//! Invariant: no trigger or foreign key of an adopted table sees an update as a deletion, which could cascade.
 
 use super::index_columns;
 use atoll_model::{Error, ErrorKind, Result, Row, Table, Value};
 use atoll_ports::site::RowChange;
+use std::collections::HashSet;
 
 /// Row changes grouped by operation.
 pub(super) struct GroupedChanges<'a> {
@@ -28,17 +31,41 @@ impl<'a> GroupedChanges<'a> {
                 RowChange::Delete(row) => grouped.deletes.push(row),
             }
         }
-        if grouped.updates.iter().filter(|(old, new)| differs(&grouped.unique_positions, old, new)).count() > 1 {
-            let updates = std::mem::take(&mut grouped.updates);
-            let (changing_unique, in_place): (Vec<_>, Vec<_>) =
-                updates.into_iter().partition(|(old, new)| differs(&grouped.unique_positions, old, new));
-            grouped.updates = in_place;
-            for (old, new) in changing_unique {
-                grouped.deletes.push(old);
-                grouped.inserts.push(new);
+        Ok(grouped)
+    }
+
+    /// Returns true if an update may take a unique value that another one gives up.
+    pub(super) fn exchanges_unique_values(&self, table: &Table) -> Result<bool> {
+        if self.updates.len() < 2 {
+            return Ok(false);
+        }
+        for (index, positions) in index_columns::unique_indexes(table)? {
+            let hash = |row: &Row| {
+                let values: Vec<Value> = positions.iter().map(|position| row[*position].clone()).collect();
+                index_columns::lock_id(table, index, &values)
+            };
+            let changing: Vec<(&Row, &Row)> =
+                self.updates.iter().copied().filter(|(old, new)| differs(&positions, old, new)).collect();
+            let freed: HashSet<u64> = changing.iter().map(|&(old, _)| hash(old)).collect();
+            if changing.iter().any(|&(_, new)| freed.contains(&hash(new))) {
+                return Ok(true);
             }
         }
-        Ok(grouped)
+        Ok(false)
+    }
+
+    /// If several updates change unique values, replaces each of them with a deletion and an insertion.
+    pub(super) fn replace_unique_updates(&mut self) {
+        if self.updates.iter().filter(|(old, new)| differs(&self.unique_positions, old, new)).count() > 1 {
+            let updates = std::mem::take(&mut self.updates);
+            let (changing_unique, in_place): (Vec<_>, Vec<_>) =
+                updates.into_iter().partition(|(old, new)| differs(&self.unique_positions, old, new));
+            self.updates = in_place;
+            for (old, new) in changing_unique {
+                self.deletes.push(old);
+                self.inserts.push(new);
+            }
+        }
     }
 
     /// Returns the rows that add new values to the primary key or a unique index.

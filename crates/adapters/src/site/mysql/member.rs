@@ -212,6 +212,14 @@ pub(super) async fn check_table(site: &SharedSite, layout: &Layout) -> Result<()
     member::check_table_requirements(&site.name, &layout.relation, &problems)
 }
 
+/// Returns true if the table may have triggers, or if a foreign key refers to it.
+pub(super) async fn has_dependents(site: &SharedSite, layout: &Layout) -> Result<bool> {
+    let conn = site.control("").await?;
+    let to = table_condition(layout, "REFERENCED_TABLE_SCHEMA", "REFERENCED_TABLE_NAME");
+    let sql = format!("SELECT 1 FROM information_schema.KEY_COLUMN_USAGE WHERE {to}");
+    Ok(!trigger_problems(&conn, layout).await?.is_empty() || !conn.query_text(&sql).await?.is_empty())
+}
+
 async fn trigger_problems(conn: &SiteConnection, layout: &Layout) -> Result<Vec<UnmetRequirement>> {
     // MariaDB lists triggers to any user who may write to the table.
     if conn.flavor == Flavor::MySql && !can_list_triggers(conn, layout).await? {

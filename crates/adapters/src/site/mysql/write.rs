@@ -10,6 +10,7 @@
 use super::branch::BranchInner;
 use super::layout::Layout;
 use super::lock;
+use super::member;
 use super::numeric::{is_exact_numeric, without_trailing_zeros};
 use super::read_set::{key_hash, row_hash};
 use super::site_connection::SiteConnection;
@@ -36,7 +37,13 @@ pub(super) async fn apply(inner: &BranchInner, layout: &Layout, changes: Vec<Row
     inner.prepare_write(&layout.table).await?;
     let conn = inner.transaction_for_write().await?;
     inner.mark_table_used(layout);
-    let grouped = GroupedChanges::group(&layout.table, &changes)?;
+    let mut grouped = GroupedChanges::group(&layout.table, &changes)?;
+    if !layout.adopted
+        || (grouped.exchanges_unique_values(&layout.table)?
+            && !inner.record_failure(member::has_dependents(&inner.site, layout).await)?)
+    {
+        grouped.replace_unique_updates();
+    }
     let new_unique_rows = grouped.rows_with_new_unique_values();
     if !new_unique_rows.is_empty() {
         lock::lock_unique_values(inner, &conn, layout, &new_unique_rows).await?;

@@ -163,6 +163,16 @@ pub(super) async fn inspect(inner: &Arc<BranchInner>, layout: &Layout) -> Result
     check(inner, &conn, layout).await
 }
 
+/// Returns true if the table has triggers or rules, or if a foreign key refers to it.
+pub(super) async fn has_dependents(conn: &SiteConnection, layout: &Layout) -> Result<bool> {
+    let sql = "WITH RECURSIVE below(id) AS ( \
+                   SELECT to_regclass($1)::oid UNION SELECT inhrelid FROM pg_inherits JOIN below ON inhparent = id) \
+               SELECT 1 FROM pg_trigger WHERE tgrelid IN (TABLE below) AND NOT tgisinternal \
+               UNION ALL SELECT 1 FROM pg_rewrite WHERE ev_class = to_regclass($1) \
+               UNION ALL SELECT 1 FROM pg_constraint WHERE confrelid IN (TABLE below)";
+    Ok(!conn.query(sql, &[(&layout.relation, Type::TEXT)]).await?.is_empty())
+}
+
 /// Counts the rows that do not belong to the fragment, and returns one as an example.
 pub(super) async fn misplaced(inner: &Arc<BranchInner>, layout: &Layout) -> Result<PlacementCheck> {
     let Some((bounds_condition, values)) = Condition::for_fragment(layout, layout.fragment) else {

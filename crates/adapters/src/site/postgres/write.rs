@@ -5,6 +5,7 @@
 //! Invariant: every statement must affect exactly as many rows as it was given. A different count means that the
 //! transaction has lost its locks, and the transaction fails.
 
+use super::adopt;
 use super::branch::{BranchInner, decode_columns, decode_row};
 use super::connection::SiteConnection;
 use super::layout::Layout;
@@ -54,7 +55,13 @@ pub(super) async fn apply(inner: &BranchInner, layout: &Layout, changes: Vec<Row
     {
         return Ok(());
     }
-    let grouped = GroupedChanges::group(&layout.table, &changes)?;
+    let mut grouped = GroupedChanges::group(&layout.table, &changes)?;
+    if !layout.adopted
+        || (grouped.exchanges_unique_values(&layout.table)?
+            && !inner.record_failure(adopt::has_dependents(&conn, layout).await)?)
+    {
+        grouped.replace_unique_updates();
+    }
     let new_unique_rows = grouped.rows_with_new_unique_values();
     let GroupedChanges { deletes, updates, inserts, .. } = grouped;
     if !new_unique_rows.is_empty() {

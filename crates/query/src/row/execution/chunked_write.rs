@@ -82,7 +82,9 @@ fn may_reinsert(changes: &TableChanges, plan: &RowPlan) -> bool {
     let placement = table.placement_positions();
     let is_affected =
         |columns: &[ColumnId]| changes.assigns(|at| placement.contains(&at) || columns.contains(&table.columns[at].id));
-    !plan.catalog.tags().any(Tag::DerivedFrom(table.id))
+    // An adopted table can have triggers and foreign keys that the catalog does not know.
+    table.fragments.iter().all(|fragment| fragment.adopted.is_empty())
+        && !plan.catalog.tags().any(Tag::DerivedFrom(table.id))
         && !plan.catalog.tags().references_to(table.id).any(|(_, key)| is_affected(&key.parent_columns))
 }
 

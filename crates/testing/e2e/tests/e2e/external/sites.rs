@@ -108,6 +108,19 @@ fn adopts_existing_tables_as_fragments() {
          TABLESPACE hongkong OPTIONS (table 'public.users')",
     );
     assert!(message.contains("already adopted"), "{message}");
+
+    // An update must not reach the site's foreign keys as a deletion.
+    let create_lists = "CREATE TABLE lists (id int PRIMARY KEY, place int UNIQUE, weight float8)";
+    run(&mut hongkong, "SET search_path = public");
+    run(&mut hongkong, create_lists);
+    run(&mut hongkong, "INSERT INTO lists VALUES (1, 1, 0), (2, 2, 0)");
+    run(&mut client, &format!("{create_lists} TABLESPACE hongkong OPTIONS (table 'lists')"));
+    run(&mut client, "UPDATE lists SET place = 3 - place");
+    run(&mut hongkong, "CREATE TABLE items (list int REFERENCES lists ON UPDATE CASCADE ON DELETE CASCADE)");
+    run(&mut hongkong, "INSERT INTO items VALUES (1), (2)");
+    run(&mut client, "UPDATE lists SET id = id + 10");
+    assert_eq!(expect_sql_error(&mut client, "UPDATE lists SET place = 3 - place").0, "23505");
+    assert_eq!(rows(&mut hongkong, "SELECT list FROM items ORDER BY 1"), ["11", "12"]);
 }
 
 #[test]
