@@ -112,8 +112,9 @@ async fn delete(conn: &SiteConnection, layout: &Layout, rows: &[&Row]) -> Result
 
 async fn update(conn: &SiteConnection, layout: &Layout, rows: &[(&Row, &Row)]) -> Result<()> {
     // Send only the changed columns, to avoid rewriting large values.
+    let is_changed = |old: &Value, new: &Value| old != new || !old.is_same_as(new);
     let mut changed_positions: Vec<usize> = (0..layout.table.columns.len())
-        .filter(|position| rows.iter().any(|(old, new)| old[*position] != new[*position]))
+        .filter(|position| rows.iter().any(|(old, new)| is_changed(&old[*position], &new[*position])))
         .collect();
     if changed_positions.is_empty() {
         // Run the update even if it changes nothing, because waiting transactions must see a new row version.

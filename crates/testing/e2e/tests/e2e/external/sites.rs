@@ -121,6 +121,8 @@ fn adopts_existing_tables_as_fragments() {
     run(&mut client, "UPDATE lists SET id = id + 10");
     assert_eq!(expect_sql_error(&mut client, "UPDATE lists SET place = 3 - place").0, "23505");
     assert_eq!(rows(&mut hongkong, "SELECT list FROM items ORDER BY 1"), ["11", "12"]);
+    run(&mut client, "UPDATE lists SET weight = '-0'");
+    assert_eq!(rows(&mut hongkong, "SELECT weight FROM lists"), ["-0", "-0"]);
 }
 
 #[test]
