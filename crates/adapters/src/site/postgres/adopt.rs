@@ -163,6 +163,18 @@ pub(super) async fn inspect(inner: &Arc<BranchInner>, layout: &Layout) -> Result
     check(inner, &conn, layout).await
 }
 
+/// Rejects a table with inheritance children. Queries include their rows, but its unique indexes do not.
+pub(super) async fn check_no_children(inner: &Arc<BranchInner>, layout: &Layout) -> Result<()> {
+    let conn = inner.transaction_for_read().await?;
+    let sql = "SELECT 1 FROM pg_inherits JOIN pg_class c ON c.oid = inhparent \
+               WHERE c.oid = to_regclass($1) AND c.relkind = 'r' LIMIT 1";
+    if inner.record_failure(conn.query(sql, &[(&layout.relation, Type::TEXT)]).await)?.is_empty() {
+        return Ok(());
+    }
+    let reason = "Other tables inherit from it, and its unique indexes do not cover their rows.";
+    inner.record_failure(Err(ddl_checks::not_adoptable(&layout.relation, &inner.site.name, reason)))
+}
+
 /// Returns true if the table has triggers or rules, or if a foreign key refers to it.
 pub(super) async fn has_dependents(conn: &SiteConnection, layout: &Layout) -> Result<bool> {
     let sql = "WITH RECURSIVE below(id) AS ( \

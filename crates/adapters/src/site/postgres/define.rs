@@ -21,6 +21,9 @@ use tokio_postgres::types::Type;
 pub(super) async fn define(inner: &Arc<BranchInner>, layout: &Layout, before: Option<&Table>) -> Result<()> {
     if layout.adopted {
         ddl_checks::check_adopted_unchanged(&layout.relation, before, &layout.table)?;
+        if before.is_none() {
+            adopt::check_no_children(inner, layout).await?;
+        }
         return adopt::inspect(inner, layout).await;
     }
     if before.is_none() {

@@ -123,6 +123,12 @@ fn adopts_existing_tables_as_fragments() {
     assert_eq!(rows(&mut hongkong, "SELECT list FROM items ORDER BY 1"), ["11", "12"]);
     run(&mut client, "UPDATE lists SET weight = '-0'");
     assert_eq!(rows(&mut hongkong, "SELECT weight FROM lists"), ["-0", "-0"]);
+
+    let create_base = "CREATE TABLE base (id int PRIMARY KEY)";
+    run(&mut hongkong, create_base);
+    run(&mut hongkong, "CREATE TABLE heir () INHERITS (base)");
+    let adopt_base = format!("{create_base} TABLESPACE hongkong OPTIONS (table 'base')");
+    assert_eq!(expect_sql_error(&mut client, &adopt_base).0, "42809");
 }
 
 #[test]
