@@ -24,7 +24,9 @@ fn columns_sql() -> String {
          a.attgenerated <> '', a.attidentity = 'a', COALESCE(k.collisdeterministic, true), \
          pg_get_expr(d.adbin, d.adrelid), \
          COALESCE(pg_sequence_last_value(s.seqrelid) + s.seqincrement, s.seqstart), \
-         s.seqincrement, s.seqmin, s.seqmax, s.seqcycle \
+         s.seqincrement, s.seqmin, s.seqmax, s.seqcycle, \
+         CASE WHEN pg_sequence_last_value(s.seqrelid) IS NULL AND has_sequence_privilege(s.seqrelid, 'SELECT') \
+         THEN s.seqrelid::regclass::text END \
          FROM (SELECT c.oid, c.relname FROM {TABLES}) t \
          JOIN pg_attribute a ON a.attrelid = t.oid AND a.attnum > 0 AND NOT a.attisdropped \
          LEFT JOIN pg_collation k ON k.oid = a.attcollation \
@@ -49,7 +51,16 @@ fn indexes_sql() -> String {
 pub(super) async fn tables(conn: &SiteConnection, schema: &str) -> Result<Vec<SiteTable>> {
     let mut tables: BTreeMap<String, SiteTable> = BTreeMap::new();
     for row in conn.query(&columns_sql(), &[(&schema, Type::TEXT)]).await? {
-        let (name, column) = parse_column(&row).map_err(decode_error)?;
+        let (name, mut column) = parse_column(&row).map_err(decode_error)?;
+        // After RESTART or `setval(…, false)`, only the sequence itself shows its next value.
+        let uncalled: Option<String> = row.try_get(15).map_err(decode_error)?;
+        if let Some((sequence, relation)) = column.sequence.as_mut().zip(uncalled) {
+            let sql = format!("SELECT last_value FROM {relation}");
+            let positions = conn.query(&sql, &[]).await?;
+            if let Some(position) = positions.first() {
+                sequence.start = position.try_get(0).map_err(decode_error)?;
+            }
+        }
         let new_table = || SiteTable { name: name.clone(), ..SiteTable::default() };
         tables.entry(name.clone()).or_insert_with(new_table).columns.push(column);
     }
