@@ -46,10 +46,7 @@ impl NameConversion {
             let missing = (self.namer)(&self.table, column, column.missing.clone())?;
             table.columns[position] = Column { ty: column.type_of_names(), declared: None, missing, ..column.clone() };
         }
-        for name in self.omitted_indexes() {
-            table.take_index(&name);
-            table.partition_members.retain(|member| member.name != name);
-        }
+        remove_indexes(&mut table, &self.omitted_indexes());
         Ok(table)
     }
 
@@ -69,4 +66,14 @@ impl NameConversion {
             .map(|name| format!("column \"{name}\" is restored as text, because it names objects of another cluster"))
             .collect()
     }
+}
+
+/// Removes indexes and their hidden columns from a table that is restored by itself.
+pub(super) fn remove_indexes(table: &mut Table, names: &[String]) {
+    for name in names {
+        table.take_index(name);
+        table.partition_members.retain(|member| member.name != *name);
+    }
+    // The plan drops all global indexes, but it would not find that of a removed index.
+    table.global_indexes.clear();
 }

@@ -5,6 +5,7 @@
 use super::changes::{LogSpool, TableChanges};
 use super::history::History;
 use super::lineage::Lineage;
+use super::object_ids::remove_indexes;
 use super::spool::{Spool, SpoolFile};
 use crate::inventory::Inventory;
 use crate::log::{Fork, Forks, LogArchive, LogEnd, LogEvent, MAX_STEP_MICROS};
@@ -158,6 +159,15 @@ impl RestoreSource {
         self.time = reader.position().time;
         self.manifest.sequences.extend(reader.sequences());
         Ok(spool)
+    }
+
+    /// Omits indexes from a table that is restored by itself. The caller must build them afterwards.
+    pub fn omit_indexes(&mut self, id: RelationId, names: &[String]) {
+        let Some(mut table) = self.catalog.tables().get(&id).map(|table| Table::clone(table)) else { return };
+        remove_indexes(&mut table, names);
+        let mut tables = self.catalog.tables().clone();
+        tables.insert(id, Arc::new(table));
+        self.catalog = self.catalog.clone().with_tables(tables);
     }
 
     /// Checks that a table's rows are known. Returns a warning if they are those of an earlier time.

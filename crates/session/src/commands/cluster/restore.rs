@@ -1,6 +1,8 @@
 //! RESTORE: resolves its names and options, and does the parts of a restore that need the binder.
 //!
-//! Invariant: every stored text of a restored object can be bound in the target.
+//! Invariants:
+//! - Every stored text of a restored object can be bound in the target.
+//! - The entries of a restored index are those that its expressions have in the target.
 
 use super::context::ClusterContext;
 use crate::ddl::relations::object_names::restore_index;
@@ -19,6 +21,7 @@ use atoll_query::access::Identity;
 use atoll_query::interrupt::Interrupt;
 use atoll_query::schema::Definitions;
 use atoll_query::{object_names, references, rows};
+use atoll_sql::catalog::extension_of;
 use atoll_sql::syntax::tree::{self, QualifiedName};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -53,13 +56,30 @@ pub(super) async fn run(
     let time = source.time;
     let staging = (schema.name.to_string(), schema.key);
     let definitions = definitions_of(&source.catalog);
+    let mut omitted_indexes = vec![];
+    if let RestoreScope::Table(id, name) = &scope {
+        omitted_indexes = outdated_indexes(&definitions, *id, &cluster.catalog(), name.schema());
+        if !omitted_indexes.is_empty() {
+            source.omit_indexes(*id, &omitted_indexes);
+        }
+    }
     let restored_scope = scope.clone();
     let adapt_texts = |plan: &RestorePlan, before: &Catalog, after: &Catalog| -> Result<CatalogCommand> {
         let RestoreScope::Table(id, name) = &restored_scope else { return Ok(CatalogCommand::ReplaceTexts(vec![])) };
         let renamed = with_new_sequence_names(definitions.catalog(), plan, before, after);
         let table = after.table(name).ok_or_else(|| ddl::undefined_table(name))?;
         let command = translate_defaults(&definitions, &renamed, *id, table)?;
-        check_new_texts(before, Arc::new(after.apply(&command)?)).map(|()| command)
+        check_extensions(before, after, table)?;
+        let target = Definitions::new(Arc::new(after.apply(&command)?));
+        check_new_texts(before, &target)?;
+        for (object, texts) in definitions.catalog().texts().of(*id) {
+            if let ObjectId::Index(_, index) = object
+                && omitted_indexes.contains(&index)
+            {
+                check_texts(&target, &ObjectId::Index(table.id, index), &texts)?;
+            }
+        }
+        Ok(command)
     };
     let objects = definitions_of(&source.catalog);
     let name_objects = Arc::new(move |table: &Table, column: &Column, value: Value| {
@@ -75,8 +95,8 @@ pub(super) async fn run(
         name_objects,
     };
     let restored = Box::pin(restore.run()).await?;
-    notices
-        .extend(Box::pin(build_indexes(cx, definitions.catalog(), &restored_scope, &restored.omitted_indexes)).await);
+    omitted_indexes.extend(restored.omitted_indexes);
+    notices.extend(Box::pin(build_indexes(cx, definitions.catalog(), &restored_scope, &omitted_indexes)).await);
 
     let warnings = backup.salvage.into_iter().flatten().chain(restored.warnings);
     notices.extend(warnings.map(|message| Notice::new("WARNING", "01000", message)));
@@ -88,6 +108,30 @@ pub(super) async fn run(
     let count = rows::number(restored.rows);
     let row = vec![Value::Text(backup.id), Value::TimestampTz(time), tables, count];
     Ok(Execution::Rows { columns: columns().into(), rows: vec![row], tag: "RESTORE" })
+}
+
+/// Returns the indexes of a table whose entries were computed with routines, collations or text search objects that may
+/// be different in the target. `schema` is that of the new table.
+fn outdated_indexes(definitions: &Definitions, id: RelationId, target: &Catalog, schema: SchemaId) -> Vec<String> {
+    let source = definitions.catalog();
+    let Some(table) = source.tables().get(&id) else { return vec![] };
+    // The body of a routine can use any of these objects, so all of them are compared.
+    if source.schemas().database_of(table.name.schema()) == target.schemas().database_of(schema)
+        && source.routines() == target.routines()
+        && source.collations() == target.collations()
+        && source.auxiliaries() == target.auxiliaries()
+    {
+        return vec![];
+    }
+    let mut names = vec![];
+    for index in table.declared_indexes().filter(|index| !index.invalid) {
+        let used = references::dependencies(definitions, &ObjectId::Index(id, index.name.clone()));
+        if used.iter().any(|own| matches!(own, ObjectId::Routine(_) | ObjectId::Collation(_) | ObjectId::Auxiliary(_)))
+        {
+            names.push(index.name.clone());
+        }
+    }
+    names
 }
 
 /// Builds the named indexes of a restored table. The table has already committed, so a failure is only a warning.
@@ -283,19 +327,42 @@ fn translate_defaults(
     Ok(CatalogCommand::ReplaceTexts(texts))
 }
 
-/// Checks the defaults, constraints and index expressions of the objects that `after` adds.
-fn check_new_texts(before: &Catalog, after: Arc<Catalog>) -> Result<()> {
-    let old: BTreeSet<_> = before.texts().all().into_iter().collect();
-    let definitions = Definitions::new(after.clone());
-    for (object, texts) in after.texts().all().into_iter().filter(|stored| !old.contains(stored)) {
-        for (index, text) in texts.into_iter().enumerate() {
-            references::translate(&definitions, &definitions, &object, index, text).map_err(|error| {
-                error
-                    .without_position()
-                    .detail(format!("The restored table needs it for the expression {text}."))
-                    .hint("Create the missing object first.")
-            })?;
+/// Checks that the extensions of a restored table's types are installed. Without its extension, a `citext` column would
+/// be compared as `text`.
+fn check_extensions(before: &Catalog, after: &Catalog, table: &Table) -> Result<()> {
+    let database = after.schemas().database_of(table.name.schema());
+    let of_columns = table.columns.iter().filter_map(|column| column.declared).map(|declared| declared.ty);
+    let new_types = after.types().values().filter(|new| !before.types().contains_key(&new.id));
+    for ty in of_columns.chain(new_types.flat_map(|new| new.components())) {
+        if let Some(extension) = extension_of(ty.oid)
+            && after.extension(database, extension.name).is_none()
+        {
+            let message = format!("required extension \"{}\" is not installed", extension.name);
+            return Err(Error::new(ErrorKind::UndefinedObject, message)
+                .detail("The restored table uses one of its types.")
+                .hint("Create the extension first."));
         }
+    }
+    Ok(())
+}
+
+/// Checks the defaults, constraints and index expressions of the objects that `after` adds.
+fn check_new_texts(before: &Catalog, after: &Definitions) -> Result<()> {
+    let old: BTreeSet<_> = before.texts().all().into_iter().collect();
+    for (object, texts) in after.catalog().texts().all().into_iter().filter(|stored| !old.contains(stored)) {
+        check_texts(after, &object, &texts)?;
+    }
+    Ok(())
+}
+
+fn check_texts(definitions: &Definitions, object: &ObjectId, texts: &[&String]) -> Result<()> {
+    for (index, text) in texts.iter().enumerate() {
+        references::translate(definitions, definitions, object, index, text).map_err(|error| {
+            error
+                .without_position()
+                .detail(format!("The restored table needs it for the expression {text}."))
+                .hint("Create the missing object first.")
+        })?;
     }
     Ok(())
 }

@@ -202,6 +202,46 @@ fn restored_defaults_use_the_copies_of_owned_sequences() {
 }
 
 #[test]
+fn restored_table_follows_the_functions_and_extensions_of_the_target() {
+    let atoll = Atoll::start();
+    let vault = Vault::new();
+    let url = &vault.url;
+    let client = &mut connect(&atoll);
+    run(
+        client,
+        "CREATE FUNCTION fold(text) RETURNS text IMMUTABLE RETURN lower($1);
+         CREATE TEXT SEARCH CONFIGURATION words (COPY = english);
+         CREATE COLLATION loose (provider = icu, locale = 'und-u-ks-level2', deterministic = false);
+         CREATE TABLE t (id int PRIMARY KEY, s text); CREATE INDEX ON t (fold(s));
+         CREATE INDEX ON t USING gin (to_tsvector('words', s)); CREATE UNIQUE INDEX ON t (s COLLATE loose);
+         INSERT INTO t VALUES (1, 'Running');
+         CREATE EXTENSION citext; CREATE DOMAIN email AS citext;
+         CREATE TABLE names (s citext); CREATE TABLE emails (s email)",
+    );
+    run(client, &format!("BACKUP TO {url}"));
+    run(
+        client,
+        "DROP TABLE t; CREATE OR REPLACE FUNCTION fold(text) RETURNS text IMMUTABLE RETURN upper($1);
+         ALTER TEXT SEARCH CONFIGURATION words ALTER MAPPING FOR asciiword WITH simple; DROP COLLATION loose;
+         CREATE COLLATION loose (provider = icu, locale = 'und-u-ks-level1', deterministic = false)",
+    );
+    run(client, &format!("RESTORE TABLE t FROM {url}"));
+    run(client, "SET enable_seqscan = off");
+    assert_eq!(rows(client, "SELECT count(*) FROM pg_index WHERE indrelid = 't'::regclass"), ["4"]);
+    assert_eq!(rows(client, "SELECT id FROM t WHERE fold(s) = 'RUNNING'"), ["1"]);
+    assert_eq!(rows(client, "SELECT id FROM t WHERE to_tsvector('words', s) @@ 'running'"), ["1"]);
+    assert_eq!(expect_sql_error(client, "INSERT INTO t VALUES (2, 'running')").0, "23505");
+
+    run(client, "CREATE DATABASE other");
+    let other = &mut Client::connect(atoll.address(), "atoll", "other").expect("should connect");
+    for table in ["names", "emails"] {
+        assert_eq!(expect_sql_error(other, &format!("RESTORE TABLE atoll.public.{table} FROM {url}")).0, "42704");
+    }
+    run(other, "CREATE EXTENSION citext");
+    run(other, &format!("RESTORE TABLE atoll.public.emails FROM {url}"));
+}
+
+#[test]
 fn restores_one_table_beside_the_original() {
     let atoll = Atoll::start();
     let vault = Vault::new();
