@@ -28,12 +28,17 @@ pub(super) fn detach(source: &mut Catalog, id: RelationId, warnings: &mut BTreeS
         ("triggers", source.triggers.contains_key(&id)),
         ("policies", !source.row_security.policies_of(id).is_empty()),
         ("grants", source.access.lists.contains_key(&id) || source.access.columns.contains_key(&id)),
+        ("expiry", table.expiry().is_some()),
         ("topic settings", source.topics.contains_key(&id)),
         ("defining query", source.materialized.contains_key(&id)),
     ];
     let omitted: Vec<&str> = parts.iter().filter(|(_, exists)| *exists).map(|(part, _)| *part).collect();
     if !omitted.is_empty() {
         warnings.insert(format!("table \"{}\" is restored without its {}", table.name, omitted.join(", ")));
+    }
+    // Rows that have expired since the backup would be deleted before anyone could read them.
+    for column in &mut table.columns {
+        column.lifetime = None;
     }
     for key in std::mem::take(&mut table.foreign_keys) {
         table.partition_members.retain(|member| member.name != key.name);

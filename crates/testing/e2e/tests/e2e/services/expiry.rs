@@ -133,6 +133,12 @@ fn the_options_follow_their_column() {
     run(&mut client, "INSERT INTO t (id, c, a) VALUES (1, '2000-01-01', NULL), (2, NULL, '2000-01-01')");
     await_query_result(&mut client, "SELECT id FROM t", &["2"]);
 
+    // A restored copy must keep the rows that have expired since its backup.
+    let repository = tempfile::tempdir().expect("should create a directory");
+    run(&mut client, &format!("BACKUP TO '{}'", repository.path().display()));
+    run(&mut client, &format!("RESTORE TABLE t AS old FROM '{}'", repository.path().display()));
+    assert!(!rows(&mut client, "SHOW CREATE TABLE old").concat().contains("ttl_"));
+
     run(&mut client, "ALTER TABLE t DROP c");
     assert!(!rows(&mut client, "SHOW CREATE TABLE t").concat().contains("ttl_"));
     await_query_result(&mut client, "SELECT count(*) FROM atoll.jobs WHERE kind = 'expiry'", &["0"]);
