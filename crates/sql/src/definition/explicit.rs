@@ -63,6 +63,12 @@ fn is_untyped(expr: &Expr) -> bool {
     matches!(expr.kind, K::Literal(Literal::String(_) | Literal::Null))
 }
 
+/// Returns the type as which the binder reads a literal. It applies modifiers later, except for the fields of an
+/// interval, which decide what a number without a unit means.
+fn literal_type(target: &Type) -> Type {
+    if target.id == TypeId::INTERVAL { target.clone() } else { target.without_modifier() }
+}
+
 /// Returns true for a column or literal, possibly within casts and calls with one argument.
 fn is_simple(mut expr: &Expr) -> bool {
     loop {
@@ -125,7 +131,7 @@ impl Expander<'_> {
         if is_relative || ty.user.is_some() || element.name.starts_with("reg") {
             return None;
         }
-        Datum::parse(text, ty, self.settings).and_then(|value| value.try_to_text(self.settings)).ok()
+        Datum::parse(text, &literal_type(ty), self.settings).and_then(|value| value.try_to_text(self.settings)).ok()
     }
 
     /// Rewrites an expression whose operands have been rewritten.
@@ -215,7 +221,7 @@ impl Visitor for Expander<'_> {
         let ty = self.annotations.values.get(&expr.position.0).map(|value| value.ty.clone());
         let converted = self.converted(expr);
         if is_untyped(expr) {
-            return converted.iter().for_each(|ty| self.constant(expr, &ty.base().without_modifier()));
+            return converted.iter().for_each(|ty| self.constant(expr, &literal_type(ty.base())));
         }
         match (&mut expr.kind, &ty) {
             (K::Cast { operand, .. }, Some(ty)) if is_untyped(operand) && ty.row.is_none() && !ty.id.info().pseudo => {
