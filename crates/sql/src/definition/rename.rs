@@ -4,14 +4,15 @@
 //! as in USING, an alias keeps the old one.
 
 use atoll_model::Result;
+use std::collections::HashSet;
 
 use super::labels::Labels;
 use super::{Resolved, Tree, explicit, literals};
 use crate::algebra::Table;
 use crate::bind::{Annotations, ColumnReference};
 use crate::syntax::tree::{
-    Alias, Expr, ExprKind, FromItem, Identifier, Literal, Name, PathStep, QualifiedName, Query, Target, TargetTable,
-    TypeName,
+    Alias, Expr, ExprKind, FromItem, Identifier, Literal, Name, PathStep, Position, QualifiedName, Query, Target,
+    TargetTable, TypeName,
 };
 use crate::syntax::visit::{NameKind, Visitor, walk_expr, walk_query, walk_source};
 use crate::types::{Settings, Type};
@@ -122,7 +123,8 @@ impl Renamer<'_> {
         }
     }
 
-    fn fields(&mut self, mut ty: Type, path: &mut [PathStep]) -> Option<()> {
+    /// Renames the fields in a path, and returns the type of the part that it selects.
+    fn fields(&mut self, mut ty: Type, path: &mut [PathStep]) -> Option<Type> {
         for step in path {
             match step {
                 PathStep::Field(name) => {
@@ -136,15 +138,46 @@ impl Renamer<'_> {
                 PathStep::Slice(..) | PathStep::Star => {}
             }
         }
-        Some(())
+        Some(ty)
     }
 
     /// Returns the columns that `*` stands for, if each of them can be named.
     fn expand(&mut self, star: &Expr) -> Option<Vec<Target>> {
-        let (ExprKind::Star(qualifiers), annotations) = (&star.kind, self.annotations) else { return None };
-        let targets = annotations.columns.get(&star.position.0)?.iter().map(|column| {
+        match &star.kind {
+            ExprKind::Star(qualifiers) => self.expand_columns(qualifiers, star.position),
+            ExprKind::Indirection { base, path } => match path.split_last()? {
+                (PathStep::Star, steps) => self.expand_fields(base, steps),
+                _ => None,
+            },
+            _ => None,
+        }
+    }
+
+    /// Expands `(base).*`. `steps` is the path before the star.
+    fn expand_fields(&mut self, base: &Expr, steps: &[PathStep]) -> Option<Vec<Target>> {
+        let base_type = self.annotations.values.get(&base.position.0)?.ty.clone();
+        let mut scratch_path = steps.to_vec();
+        let ty = self.fields(base_type, &mut scratch_path)?;
+        let fields = &ty.row.as_ref()?.fields;
+        let names: HashSet<&Name> = fields.iter().map(|field| &field.name).collect();
+        if names.len() < fields.len() {
+            return None;
+        }
+        let targets = fields.iter().map(|field| {
+            let mut path = steps.to_vec();
+            path.push(PathStep::Field(field.name.clone()));
+            let mut expr = Expr::from(ExprKind::Indirection { base: Box::new(base.clone()), path });
+            self.expr(&mut expr);
+            Target { expr, alias: Some(field.name.clone()) }
+        });
+        Some(targets.collect())
+    }
+
+    fn expand_columns(&mut self, qualifiers: &[Name], position: Position) -> Option<Vec<Target>> {
+        let annotations = self.annotations;
+        let targets = annotations.columns.get(&position.0)?.iter().map(|column| {
             let name = column.name.clone()?;
-            let mut path = [qualifiers.as_slice(), std::slice::from_ref(&name)].concat();
+            let mut path = [qualifiers, std::slice::from_ref(&name)].concat();
             self.column(column, &mut path);
             let alias = (path.last() != Some(&name)).then_some(name);
             Some(Target { expr: ExprKind::Column(path).into(), alias })
@@ -202,6 +235,21 @@ impl Visitor for Renamer<'_> {
             _ => {}
         }
         walk_expr(self, expr);
+        // A `*` can stand for no column at all, and one value in parentheses is not a row.
+        if let ExprKind::Row { fields, explicit } = &mut expr.kind {
+            *explicit |= fields.len() < 2;
+        }
+    }
+
+    fn row(&mut self, values: &mut Vec<Expr>) {
+        for mut value in std::mem::take(values) {
+            if let Some(columns) = self.expand(&value) {
+                values.extend(columns.into_iter().map(|column| column.expr));
+                continue;
+            }
+            self.expr(&mut value);
+            values.push(value);
+        }
     }
 
     fn query(&mut self, query: &mut Query) {

@@ -40,6 +40,10 @@ pub trait Visitor: Sized {
     fn targets(&mut self, targets: &mut Vec<Target>) {
         targets.iter_mut().for_each(|target| self.expr(&mut target.expr));
     }
+    /// Visits the values of a row constructor or of a row in VALUES, where `*` stands for several of them.
+    fn row(&mut self, values: &mut Vec<Expr>) {
+        exprs(self, values);
+    }
     /// Visits an item of FROM.
     fn source(&mut self, item: &mut FromItem) {
         walk_source(self, item);
@@ -80,7 +84,8 @@ pub fn walk_expr(v: &mut impl Visitor, expr: &mut Expr) {
             exprs(v, left.as_deref_mut());
             v.expr(right);
         }
-        K::And(list) | K::Or(list) | K::Array(list) | K::Row { fields: list, .. } => exprs(v, list),
+        K::And(list) | K::Or(list) | K::Array(list) => exprs(v, list),
+        K::Row { fields, .. } => v.row(fields),
         K::Coalesce(list) | K::Greatest(list) | K::Least(list) | K::Grouping(list) => exprs(v, list),
         K::Not(operand) | K::Is { operand, .. } => v.expr(operand),
         K::Distinct { left, right, .. } | K::NullIf(left, right) => exprs(v, [&mut **left, &mut **right]),
@@ -183,7 +188,7 @@ pub fn walk_query(v: &mut impl Visitor, query: &mut Query) {
         with(v, query.with.as_mut());
         match &mut query.body {
             QueryBody::Select(body) => select(v, body),
-            QueryBody::Values(rows) => rows.iter_mut().for_each(|row| exprs(v, row)),
+            QueryBody::Values(rows) => rows.iter_mut().for_each(|row| v.row(row)),
             QueryBody::SetOperation { left, right, .. } => {
                 v.query(left);
                 v.query(right);
@@ -336,7 +341,7 @@ fn merge(v: &mut impl Visitor, merge: &mut Merge) {
             MergeAction::Update(list) => assignments(v, &merge.target, list),
             MergeAction::Insert { columns, values, .. } => {
                 target_columns(v, &merge.target, columns);
-                exprs(v, values);
+                v.row(values);
             }
         }
     }
