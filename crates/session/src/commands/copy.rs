@@ -208,7 +208,7 @@ fn copy_options(options: &[UtilityOption], format: CopyFormat, is_input: bool) -
     let mut header = None;
     let mut delimiter = None;
     let mut null = None;
-    let mut quote = b'"';
+    let mut quote = None;
     let mut escape = None;
     for option in options {
         match option.name.as_str() {
@@ -221,7 +221,7 @@ fn copy_options(options: &[UtilityOption], format: CopyFormat, is_input: bool) -
             }
             "delimiter" => delimiter = Some(byte(option)?),
             "null" => null = Some(string(option)?),
-            "quote" => quote = byte(option)?,
+            "quote" => quote = Some(byte(option)?),
             "escape" => escape = Some(byte(option)?),
             "header" if string(option).is_ok_and(|value| value.eq_ignore_ascii_case("match")) => {
                 if !is_input {
@@ -258,8 +258,13 @@ fn copy_options(options: &[UtilityOption], format: CopyFormat, is_input: bool) -
     if let Some((name, _)) = text_options.iter().find(|(_, is_given)| *is_given && format == CopyFormat::Binary) {
         return Err(Error::new(ErrorKind::Syntax, format!("cannot specify {name} in BINARY mode")));
     }
+    let csv_options = [("QUOTE", quote.is_some()), ("ESCAPE", escape.is_some())];
+    if let Some((name, _)) = csv_options.iter().find(|(_, is_given)| *is_given && format != CopyFormat::Csv) {
+        return Err(Error::unsupported(format!("COPY {name} requires CSV mode")));
+    }
+    let quote = quote.unwrap_or(b'"');
     let (default_delimiter, default_null) = if format == CopyFormat::Csv { (b',', "") } else { (b'\t', "\\N") };
-    Ok(CopyOptions {
+    let resolved = CopyOptions {
         format,
         delimiter: delimiter.unwrap_or(default_delimiter),
         null: null.unwrap_or_else(|| default_null.to_owned()),
@@ -267,7 +272,32 @@ fn copy_options(options: &[UtilityOption], format: CopyFormat, is_input: bool) -
         quote,
         escape: escape.unwrap_or(quote),
         force_quote: Vec::new(),
-    })
+    };
+    check_special_characters(&resolved)?;
+    Ok(resolved)
+}
+
+/// Rejects the options with which the written data would be read back as other values.
+fn check_special_characters(options: &CopyOptions) -> Result<()> {
+    let delimiter = char::from(options.delimiter);
+    let quote = char::from(options.quote);
+    let is_csv = options.format == CopyFormat::Csv;
+    if matches!(delimiter, '\r' | '\n') {
+        Err(Error::invalid_value("COPY delimiter cannot be newline or carriage return"))
+    } else if options.null.contains(['\r', '\n']) {
+        Err(Error::invalid_value("COPY null representation cannot use newline or carriage return"))
+    } else if !is_csv && matches!(delimiter, '\\' | '.' | 'a'..='z' | '0'..='9') {
+        // The text format escapes a delimiter with a backslash, which gives these characters another meaning.
+        Err(Error::invalid_value(format!("COPY delimiter cannot be \"{delimiter}\"")))
+    } else if is_csv && delimiter == quote {
+        Err(Error::invalid_value("COPY delimiter and quote must be different"))
+    } else if options.null.contains(delimiter) {
+        Err(Error::invalid_value("COPY delimiter character must not appear in the NULL specification"))
+    } else if is_csv && options.null.contains(quote) {
+        Err(Error::invalid_value("CSV quote character must not appear in the NULL specification"))
+    } else {
+        Ok(())
+    }
 }
 
 fn input_options(options: &[UtilityOption], format: CopyFormat, columns: &[ResultColumn]) -> Result<CopyInput> {

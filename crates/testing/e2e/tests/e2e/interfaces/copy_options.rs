@@ -14,6 +14,25 @@ fn copy_options_on_atoll() {
     let server = Atoll::start();
     check_all(&server);
     check_default(&mut connect(&server));
+    check_special_characters(&mut connect(&server));
+}
+
+/// The expected results are those of PostgreSQL 18.
+fn check_special_characters(client: &mut Client) {
+    for (options, expected) in [
+        ("DELIMITER 'n'", "22023"),
+        (r"DELIMITER '\'", "22023"),
+        (r"DELIMITER E'\n'", "22023"),
+        (r"NULL E'\n'", "22023"),
+        ("FORMAT csv, NULL 'x,y'", "22023"),
+        (r#"FORMAT csv, NULL '"'"#, "22023"),
+        (r#"FORMAT csv, DELIMITER '"'"#, "22023"),
+        (r#"QUOTE '"'"#, "0A000"),
+        (r#"ESCAPE '"'"#, "0A000"),
+        ("FORMAT csv, DELIMITER 'n'", "\"n\"n\n"),
+    ] {
+        assert_eq!(copy_out(client, &format!("COPY (SELECT 'n', NULL) TO STDOUT ({options})")), expected, "{options}");
+    }
 }
 
 /// The expected results are those of PostgreSQL 18.
