@@ -8,7 +8,7 @@ use memchr::memchr2;
 use serde_json::value::RawValue;
 
 use super::encoding;
-use super::layout::{TableColumn, find_column};
+use super::layout::{JSON_ARRAY, TableColumn, find_column};
 use super::numbers::json_integer;
 use super::records::MAX_RECORD_BYTES;
 use super::values::{BadRow, Kind, Replacement, ValueRules};
@@ -162,7 +162,8 @@ impl JsonRows {
             let kind = Kind::of(&column.data_type);
             let value = match kind {
                 Kind::Json => raw.to_owned(),
-                _ if column.data_type == "ARRAY" && raw.starts_with('[') => array_literal(raw)?,
+                _ if column.data_type == "ARRAY" && raw.starts_with('[') => array_literal(raw, false)?,
+                _ if column.data_type == JSON_ARRAY && raw.starts_with('[') => array_literal(raw, true)?,
                 _ if raw.starts_with('"') => {
                     let text = unquoted(raw)?;
                     match self.rules.replacement(kind, &column.data_type, &text)? {
@@ -221,8 +222,9 @@ fn unquoted(raw: &str) -> Result<String, BadRow> {
     serde_json::from_str(raw).map_err(|e| BadRow::malformed(e.to_string()))
 }
 
-/// Converts a JSON array to a PostgreSQL array literal.
-fn array_literal(raw: &str) -> Result<String, BadRow> {
+/// Converts a JSON array to a PostgreSQL array literal. If the elements are JSON too, strings keep their quotes.
+fn array_literal(raw: &str, has_json_elements: bool) -> Result<String, BadRow> {
+    let quoted = |text: &str| format!("\"{}\"", text.replace('\\', "\\\\").replace('"', "\\\""));
     let items: Vec<&RawValue> = serde_json::from_str(raw).map_err(|e| BadRow::malformed(e.to_string()))?;
     let mut out = String::from("{");
     for (i, item) in items.iter().map(|i| i.get()).enumerate() {
@@ -231,11 +233,9 @@ fn array_literal(raw: &str) -> Result<String, BadRow> {
         }
         match item.as_bytes().first() {
             _ if item == "null" => out.push_str("NULL"),
-            Some(b'[') => out.push_str(&array_literal(item)?),
-            Some(b'"') => {
-                let text = unquoted(item)?;
-                out.push_str(&format!("\"{}\"", text.replace('\\', "\\\\").replace('"', "\\\"")));
-            }
+            Some(b'[') => out.push_str(&array_literal(item, has_json_elements)?),
+            Some(b'"') if !has_json_elements => out.push_str(&quoted(&unquoted(item)?)),
+            Some(b'"' | b'{') => out.push_str(&quoted(item)),
             _ => out.push_str(item),
         }
     }
@@ -329,6 +329,12 @@ mod tests {
         assert_eq!(row(r#"{"a":"","b":""}"#), Ok(",\"\",,".into()));
         assert!(row(r#"{"e":1}"#).is_err_and(|e| e.contains("no column \"e\"") && e.contains("--ignore-extra")));
         assert!(row("[1]").is_err() && row("{").is_err() && row(r#"{"b":"x","B":"y"}"#).is_err());
+    }
+
+    #[test]
+    fn json_elements_keep_their_types() {
+        let mut rows = rows(&[("a", JSON_ARRAY)], false);
+        assert_eq!(convert(&mut rows, r#"{"a":["1",1,{},null]}"#), Ok(r#""{""\""1\"""",1,""{}"",NULL}""#.into()));
     }
 
     #[test]

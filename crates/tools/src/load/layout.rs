@@ -6,12 +6,15 @@
 use super::encoding;
 use super::records::split_fields;
 
+/// The [`TableColumn::data_type`] of the arrays of `json` and `jsonb`. Other arrays have `ARRAY`.
+pub const JSON_ARRAY: &str = "json[]";
+
 /// The properties of a table column that a load depends on.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TableColumn {
     /// The column's name.
     pub name: String,
-    /// The column's type as named in `information_schema`.
+    /// The column's type as named in `information_schema`, or [`JSON_ARRAY`].
     pub data_type: String,
     /// True if the column accepts NULL.
     pub nullable: bool,

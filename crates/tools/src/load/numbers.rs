@@ -91,8 +91,8 @@ impl NumberFormat {
         }
         let Some(number) = self.parse(text) else {
             // If the file uses decimal commas, reject text with a point, which the server would misread as a decimal
-            // point.
-            let is_misleading = self.decimal_char() == ',' && text.contains('.');
+            // point. In `money`, it would also ignore a comma.
+            let is_misleading = self.decimal_char() == ',' && text.contains(['.', ',']);
             return if is_misleading { NumberConversion::Invalid } else { NumberConversion::Unchanged };
         };
         if integer && (number.may_be_rounded() || (self.is_default() && is_grouped_by_points(text))) {

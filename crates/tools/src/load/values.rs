@@ -1,8 +1,9 @@
 //! Rules for single values that CSV and JSON share, and the hints for values that are rejected.
 //!
-//! Invariant: without a flag, a value is changed only if the server would reject it.
+//! Invariant: without a flag, a value is changed only if the server would reject it, or if it is empty.
 
 use super::encoding;
+use super::layout::JSON_ARRAY;
 use super::numbers::{self, NumberConversion, NumberFormat};
 
 /// Common placeholders for a missing value. None of them is a valid number, boolean, date, time, UUID, address or
@@ -36,7 +37,7 @@ impl BadRow {
 pub enum Kind {
     /// `smallint`, `integer` and `bigint`.
     Integer,
-    /// `numeric` and the floating-point types.
+    /// `numeric`, `money` and the floating-point types.
     Decimal,
     /// `json` and `jsonb`.
     Json,
@@ -51,9 +52,9 @@ impl Kind {
     pub fn of(data_type: &str) -> Self {
         match data_type {
             "smallint" | "integer" | "bigint" => Self::Integer,
-            "numeric" | "real" | "double precision" => Self::Decimal,
+            "numeric" | "money" | "real" | "double precision" => Self::Decimal,
             "json" | "jsonb" => Self::Json,
-            "boolean" | "date" | "interval" | "uuid" | "inet" | "ARRAY" => Self::Typed,
+            "boolean" | "date" | "interval" | "uuid" | "inet" | "ARRAY" | JSON_ARRAY => Self::Typed,
             _ if data_type.starts_with("time") => Self::Typed,
             _ => Self::Text,
         }
@@ -162,6 +163,16 @@ mod tests {
         let rules = ValueRules { null: "n/a".into(), ..ValueRules::default() };
         assert_eq!(rules.replacement(Kind::Typed, "date", ""), Ok(Some(Replacement::Null)));
         assert_eq!(rules.replacement(Kind::Text, "text", ""), Ok(None));
+    }
+
+    #[test]
+    fn money_is_a_number() {
+        let numbers = NumberFormat::new(Some(numbers::DecimalSeparator::Comma), None).expect("valid flags");
+        let rules = ValueRules { numbers, ..ValueRules::default() };
+        let read = |text: &str| rules.replacement(Kind::of("money"), "money", text);
+        assert_eq!(read("1,50"), Ok(Some(Replacement::Number("1.50".into()))));
+        assert_eq!(read(""), Ok(Some(Replacement::Null)));
+        assert!(read("$1,50").is_err());
     }
 
     #[test]
