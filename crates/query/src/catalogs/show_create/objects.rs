@@ -28,11 +28,17 @@ pub(super) fn user_type(cx: &Context<'_>, ty: &UserType) -> Vec<String> {
                 .map(|own| format!("{} {}", quote_identifier(&own.name), reader.declared_type(own.ty)));
             format!("CREATE TYPE {name} AS ({})", commas(fields))
         }
-        TypeKind::Range { subtype, multirange } => format!(
-            "CREATE TYPE {name} AS RANGE (subtype = {}, multirange_type_name = {})",
-            reader.plain_type(*subtype),
-            reader.qualified(&ty.name.sibling(multirange)),
-        ),
+        TypeKind::Range { subtype, multirange } => {
+            // Bounds are compared bytewise, which a database with another default collation requires to be stated.
+            let bound = reader.relations.resolve_type(*subtype);
+            let has_strings = bound.is_some_and(|bound| bound.any(&|part| part.id.info().collatable));
+            format!(
+                "CREATE TYPE {name} AS RANGE (subtype = {}, multirange_type_name = {}{})",
+                reader.plain_type(*subtype),
+                reader.qualified(&ty.name.sibling(multirange)),
+                when(has_strings, ", collation = \"C\""),
+            )
+        }
     };
     let checks = domain_checks(ty).iter().map(|check| {
         let definition = print::domain_check(reader, ty.id, check, true);
