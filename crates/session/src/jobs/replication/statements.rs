@@ -92,7 +92,7 @@ impl Statements {
     fn filter(&self, old: &[Field], parameters: &mut Vec<Field>) -> String {
         let mut conditions = vec![];
         for index in self.row_match.key() {
-            conditions.push(format!("{} = {}", self.columns[*index], bind(parameters, old[*index].clone())));
+            conditions.push(self.is_equal(*index, &bind(parameters, old[*index].clone())));
         }
         let mut is_identical = |index: usize| self.is_identical(index, &bind(parameters, old[index].clone()));
         match &self.row_match {
@@ -111,19 +111,36 @@ impl Statements {
         conditions.join(" AND ")
     }
 
+    /// Returns the condition that a column equals a parameter, in a form that an index can answer.
+    fn is_equal(&self, index: usize, parameter: &str) -> String {
+        let column = &self.columns[index];
+        let ty = &self.types[index];
+        // A comparison gives a parameter the column's type, but neither its modifier nor its fields.
+        if ty.modifier == NO_MODIFIER && ty.row.is_none() {
+            return format!("{column} = {parameter}");
+        }
+        format!("{column} = {}", self.as_stored(index, parameter))
+    }
+
     /// Returns the condition that a column has exactly the value of a parameter. Some types have no equality, and
     /// others have equal values that differ, so the bytes of the output are compared. A cast to text could trim them.
     fn is_identical(&self, index: usize, parameter: &str) -> String {
         let column = &self.columns[index];
+        let value = self.as_stored(index, parameter);
+        format!("format('%L', {column}) COLLATE pg_catalog.\"C\" = format('%L', {value})")
+    }
+
+    /// Returns the expression for the value that a column would store for a parameter.
+    fn as_stored(&self, index: usize, parameter: &str) -> String {
+        let column = &self.columns[index];
         let ty = &self.types[index];
-        let value = if ty.modifier == NO_MODIFIER {
+        if ty.modifier == NO_MODIFIER {
             // This gives the parameter the column's type.
             format!("CASE WHEN false THEN {column} ELSE {parameter} END")
         } else {
             // The stored value was rounded or padded in the same way.
             format!("CAST({parameter} AS {})", Type::with_modifier(ty.id, ty.modifier))
-        };
-        format!("format('%L', {column}) COLLATE pg_catalog.\"C\" = format('%L', {value})")
+        }
     }
 }
 

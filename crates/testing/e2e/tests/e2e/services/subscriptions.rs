@@ -181,22 +181,27 @@ const LOOKALIKES: [(&str, &str, &str); 13] = [
 fn changes_find_exactly_their_rows() {
     let mut schema = "CREATE EXTENSION citext;
         CREATE COLLATION caseless (provider = icu, locale = 'und-u-ks-level2', deterministic = false);
-        CREATE TYPE pair AS (name citext, n numeric); CREATE TABLE nulls (v text, p pair);"
+        CREATE TYPE pair AS (name citext, n numeric); CREATE TABLE nulls (v text, p pair);
+        CREATE TYPE place AS (a int, b text); CREATE TABLE placed (k place PRIMARY KEY, v int);"
         .to_owned();
     let mut fill = "CREATE PUBLICATION p FOR ALL TABLES;
         ALTER TABLE nulls REPLICA IDENTITY FULL; INSERT INTO nulls VALUES ('NULL', NULL), (NULL, '(,)'), (NULL, NULL);
         CREATE TABLE coded (code text COLLATE caseless NOT NULL, v int); INSERT INTO coded VALUES ('ann'), ('ANN');
         CREATE UNIQUE INDEX exact ON coded (code COLLATE \"C\"); ALTER TABLE coded REPLICA IDENTITY USING INDEX exact;
         CREATE TABLE rounded (n numeric, c char(2)); ALTER TABLE rounded REPLICA IDENTITY FULL;
-        INSERT INTO rounded VALUES (1.5, 'a');"
+        INSERT INTO rounded VALUES (1.5, 'a'); INSERT INTO placed VALUES ('(1,a)'), ('(2,)');
+        CREATE TABLE coarse (k numeric PRIMARY KEY, v int); INSERT INTO coarse VALUES (1.234), (2.345);"
         .to_owned();
     let mut changes = "DELETE FROM nulls WHERE ctid = '(0,3)'; UPDATE coded SET v = 1 WHERE ctid = '(0,2)';
-        DELETE FROM rounded;"
+        DELETE FROM rounded; UPDATE placed SET v = 1; DELETE FROM placed WHERE (k).a = 1;
+        UPDATE coarse SET v = 1; DELETE FROM coarse WHERE k > 2;"
         .to_owned();
     let mut queries = vec![
         "SELECT * FROM nulls ORDER BY v".to_owned(),
         "SELECT * FROM coded ORDER BY code COLLATE \"C\"".to_owned(),
         "TABLE rounded".to_owned(),
+        "TABLE placed".to_owned(),
+        "SELECT v FROM coarse".to_owned(),
     ];
     for (n, (ty, a, b)) in LOOKALIKES.into_iter().enumerate() {
         schema.push_str(&format!("CREATE TABLE t{n} (k int, v {ty});"));
@@ -217,7 +222,8 @@ fn changes_find_exactly_their_rows() {
     run(&mut source, &fill);
     run(
         &mut target,
-        "CREATE TABLE coded (code text COLLATE caseless, v int); CREATE TABLE rounded (n numeric(5, 2), c char(4))",
+        "CREATE TABLE coded (code text COLLATE caseless, v int); CREATE TABLE rounded (n numeric(5, 2), c char(4));
+         CREATE TABLE coarse (k numeric(5, 2) PRIMARY KEY, v int)",
     );
     run(&mut target, &subscription(&postgres, "p"));
     assert_same(&mut source, &mut target, &[]);
