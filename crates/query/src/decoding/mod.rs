@@ -60,6 +60,8 @@ pub struct Decoder {
     transaction: Option<SlotTransaction>,
     /// True if the plugin has been told of its start.
     has_begun: bool,
+    /// The truncated partitions whose statement may have further events.
+    truncation: Option<Truncation>,
     /// The last catalog that [`Decoder::check_origin`] has accepted.
     checked: Option<Arc<Catalog>>,
     /// The distinct warnings that have not been taken.
@@ -88,6 +90,7 @@ impl Decoder {
             plugin,
             transaction: None,
             has_begun: false,
+            truncation: None,
             checked: None,
             warnings: BTreeSet::new(),
         })
@@ -109,6 +112,9 @@ impl Decoder {
     /// Those of a row filter, 0A000 if the publications or the options cannot be followed, and 53200 or 54000 if a
     /// transaction is too large for one message.
     pub fn decode(&mut self, event: &SlotEvent, out: &mut Vec<OutputMessage>) -> Result<()> {
+        if self.truncation.as_ref().is_some_and(|truncation| !truncation.is_continued_by(event)) {
+            self.finish_truncation(out)?;
+        }
         let mut pieces = Vec::new();
         let lsn = match event {
             SlotEvent::Begin(transaction) => {
@@ -142,15 +148,33 @@ impl Decoder {
             }
             &SlotEvent::Truncate { lsn, ref tables, partition, cascades, restarts_identity } => {
                 tables.iter().try_for_each(|table| self.check_origin(table))?;
-                let truncation = Truncation { lsn, tables, partition, cascades, restarts_identity };
-                self.plugin.truncate(truncation, &mut pieces)?;
-                lsn
+                // A statement has an event for each partition, and then one for all tables. They must become one
+                // message, because a subscriber cannot truncate a referenced relation by itself.
+                let empty = Truncation { lsn, relations: vec![], cascades, restarts_identity };
+                let truncation = self.truncation.get_or_insert(empty);
+                truncation.relations.extend(tables.iter().map(|table| (table.clone(), partition)));
+                return if partition.is_some() { Ok(()) } else { self.finish_truncation(out) };
             }
             SlotEvent::Message { lsn, message } => {
                 pieces.extend(self.plugin.message(*lsn, message)?.map(Piece::Change));
                 *lsn
             }
         };
+        self.append(lsn, pieces, out);
+        Ok(())
+    }
+
+    /// Appends the messages for the truncation that has been collected.
+    fn finish_truncation(&mut self, out: &mut Vec<OutputMessage>) -> Result<()> {
+        let Some(truncation) = self.truncation.take() else { return Ok(()) };
+        let mut pieces = Vec::new();
+        self.plugin.truncate(&truncation, &mut pieces)?;
+        self.append(truncation.lsn, pieces, out);
+        Ok(())
+    }
+
+    /// Appends the pieces of a change, after the start of its transaction.
+    fn append(&mut self, lsn: Lsn, pieces: Vec<Piece>, out: &mut Vec<OutputMessage>) {
         let xid = self.transaction.map_or(0, |transaction| transaction.xid);
         for piece in pieces {
             self.begin(lsn, out);
@@ -160,7 +184,6 @@ impl Decoder {
                 Piece::Warning(message) => _ = self.warnings.insert(message),
             }
         }
-        Ok(())
     }
 
     /// Produces the first message of the open transaction, unless that has happened.

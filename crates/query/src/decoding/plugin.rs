@@ -1,7 +1,7 @@
 //! The interface of output plugins.
 
 use atoll_model::{Result, Value};
-use atoll_ports::slots::{ChangedTable, LogicalMessage, Lsn, SlotTransaction};
+use atoll_ports::slots::{ChangedTable, LogicalMessage, Lsn, SlotEvent, SlotTransaction};
 
 /// What a plugin asks of its decoder.
 #[derive(Clone, Copy)]
@@ -21,14 +21,21 @@ pub(super) enum LeafChange<'a> {
     Delete(&'a [Value]),
 }
 
-/// A TRUNCATE of tables, or of the partition at a position.
-#[derive(Clone, Copy)]
-pub(super) struct Truncation<'a> {
+/// A TRUNCATE of tables and partitions.
+pub(super) struct Truncation {
     pub(super) lsn: Lsn,
-    pub(super) tables: &'a [ChangedTable],
-    pub(super) partition: Option<usize>,
+    /// The tables. One with a position stands for its partition at that position.
+    pub(super) relations: Vec<(ChangedTable, Option<usize>)>,
     pub(super) cascades: bool,
     pub(super) restarts_identity: bool,
+}
+
+impl Truncation {
+    /// Returns true if an event can belong to the same statement.
+    pub(super) fn is_continued_by(&self, event: &SlotEvent) -> bool {
+        matches!(event, SlotEvent::Truncate { cascades, restarts_identity, .. }
+            if *cascades == self.cascades && *restarts_identity == self.restarts_identity)
+    }
 }
 
 /// A message about a change.
@@ -57,7 +64,7 @@ pub(super) trait Plugin: Send {
         out: &mut Vec<Piece>,
     ) -> Result<()>;
 
-    fn truncate(&mut self, truncation: Truncation<'_>, out: &mut Vec<Piece>) -> Result<()>;
+    fn truncate(&mut self, truncation: &Truncation, out: &mut Vec<Piece>) -> Result<()>;
 
     fn message(&mut self, lsn: Lsn, message: &LogicalMessage) -> Result<Option<Vec<u8>>>;
 }

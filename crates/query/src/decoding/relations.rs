@@ -46,11 +46,11 @@ pub(super) fn is_publishable(changed: &ChangedTable) -> bool {
 }
 
 /// Returns the publishable relations that a TRUNCATE has emptied, each followed by its partitions.
-pub(super) fn truncated(truncation: Truncation<'_>) -> Vec<(&ChangedTable, Option<usize>)> {
+pub(super) fn truncated(truncation: &Truncation) -> Vec<(&ChangedTable, Option<usize>)> {
     let mut relations = Vec::new();
-    for changed in truncation.tables.iter().filter(|changed| is_publishable(changed)) {
+    for (changed, partition) in truncation.relations.iter().filter(|(changed, _)| is_publishable(changed)) {
         let mut top = TableEntry::of(&changed.catalog, &changed.table);
-        top.partition = truncation.partition.map(|position| &changed.table.fragments[position]);
+        top.partition = partition.map(|position| &changed.table.fragments[position]);
         relations.extend(top.with_partitions().into_iter().map(|entry| (changed, entry.position())));
     }
     relations

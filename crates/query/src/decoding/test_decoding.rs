@@ -152,7 +152,7 @@ impl Plugin for TestDecoding {
         Ok(())
     }
 
-    fn truncate(&mut self, truncation: Truncation<'_>, out: &mut Vec<Piece>) -> Result<()> {
+    fn truncate(&mut self, truncation: &Truncation, out: &mut Vec<Piece>) -> Result<()> {
         let emptied = relations::truncated(truncation).into_iter();
         let names: Vec<String> = emptied.map(|(changed, relation)| quoted_name(changed, relation)).collect();
         let flags = match (truncation.restarts_identity, truncation.cascades) {

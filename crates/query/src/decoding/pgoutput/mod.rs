@@ -116,14 +116,14 @@ impl Plugin for PgOutput {
         Ok(())
     }
 
-    fn truncate(&mut self, truncation: Truncation<'_>, out: &mut Vec<Piece>) -> Result<()> {
+    fn truncate(&mut self, truncation: &Truncation, out: &mut Vec<Piece>) -> Result<()> {
         let mut oids = Vec::new();
-        for table in truncation.tables {
+        for (table, partition) in &truncation.relations {
             for leaf in table.catalog.publishing().leaves(&table.table) {
                 let Some(route) = self.route(table, leaf)? else { continue };
                 let relation = route.relation();
                 // Nothing is sent for a partition whose changes have the name of a relation above it.
-                let is_emptied = truncation.partition.is_none_or(|top| {
+                let is_emptied = partition.is_none_or(|top| {
                     route.position.is_some_and(|own| table.table.fragments.subtree(top).contains(&own))
                 });
                 if is_emptied && route.actions.contains(&PublishedAction::Truncate) && !oids.contains(&relation.oid) {

@@ -177,7 +177,7 @@ impl Plugin for Version1 {
     }
 
     /// This format has no object for TRUNCATE.
-    fn truncate(&mut self, _: Truncation<'_>, _: &mut Vec<Piece>) -> Result<()> {
+    fn truncate(&mut self, _: &Truncation, _: &mut Vec<Piece>) -> Result<()> {
         Ok(())
     }
 

@@ -132,7 +132,7 @@ impl Plugin for Version2 {
         Ok(())
     }
 
-    fn truncate(&mut self, truncation: Truncation<'_>, out: &mut Vec<Piece>) -> Result<()> {
+    fn truncate(&mut self, truncation: &Truncation, out: &mut Vec<Piece>) -> Result<()> {
         if !self.source.options.actions.contains(&PublishedAction::Truncate) {
             return Ok(());
         }

@@ -24,6 +24,7 @@ ALTER PUBLICATION listed DROP TABLE coded
 INSERT INTO coded VALUES (6, 'f', NULL)
 TRUNCATE low
 TRUNCATE low; INSERT INTO parts VALUES (1, 'again', 's')
+TRUNCATE low, high, coded
 TRUNCATE parts
 TRUNCATE types, "Other"."Keyless" RESTART IDENTITY CASCADE
 CREATE TABLE guest (LIKE parts INCLUDING ALL)
