@@ -18,8 +18,9 @@ impl<'a> PublishedEntry<'a> {
         let mut all: Vec<Self> = vec![];
         for table in reader.tables() {
             let mut leaves = publishing.leaves(table);
-            if leaves.is_empty() && publication.options.via_root {
-                leaves.push(None);
+            if publication.options.via_root {
+                leaves.extend(publishing.without_partitions(table));
+                leaves.sort_unstable();
             }
             let mut sent: Vec<_> =
                 leaves.into_iter().filter_map(|leaf| publishing.coverage(publication, table, leaf)).collect();

@@ -156,6 +156,16 @@ impl<'a> Publishing<'a> {
         leaves
     }
 
+    /// Returns the partitioned relations of a table that have no partitions. No leaf leads to them, but a subscriber
+    /// that gets changes under their names can have the rows of earlier or later partitions.
+    pub fn without_partitions(self, table: &Table) -> Vec<Option<usize>> {
+        if table.fragments.is_empty() {
+            return vec![None];
+        }
+        let partitioned = (0..table.fragments.len()).filter(|position| self.is_partitioned(table, Some(*position)));
+        partitioned.filter(|position| table.fragments.subtree(*position).len() == 1).map(Some).collect()
+    }
+
     /// Returns how a publication sends the changes of a leaf, or `None` if it does not include that leaf.
     pub fn coverage(self, publication: &Publication, table: &Table, leaf: Option<usize>) -> Option<Coverage<'a>> {
         let schema = table.name.schema();

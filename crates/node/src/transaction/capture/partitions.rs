@@ -110,7 +110,9 @@ impl Capture<'_> {
     ) -> Result<()> {
         let Some(database) = self.audience(table).stream else { return Ok(()) };
         let is_leaf = |own: &usize| table.fragments[*own].bounds.partition_key().is_none();
-        let Some(fragment) = table.fragments.subtree(position).find(is_leaf) else { return Ok(()) };
+        // A partition without leaves has no sites, but a subscriber can still have the rows of its dropped ones.
+        let mut candidates = table.fragments.subtree(position).chain(0..table.fragments.len());
+        let Some(fragment) = candidates.find(is_leaf) else { return Ok(()) };
         let partition = table.fragments[position].id;
         let entry =
             StreamEntry::TruncatePartition { database, table: table.id, partition, cascades, restarts_identity };

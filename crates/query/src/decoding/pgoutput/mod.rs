@@ -67,6 +67,14 @@ impl PgOutput {
         })
     }
 
+    /// Returns true if a publication with `publish_via_partition_root` includes a relation.
+    fn is_sent_via_root(&self, changed: &ChangedTable, relation: Option<usize>) -> bool {
+        let ChangedTable { catalog, table } = changed;
+        let names = self.options.publications.iter();
+        let mut publications = names.filter_map(|name| catalog.publications().named(self.identity.database, name));
+        publications.any(|own| own.options.via_root && catalog.publishing().coverage(own, table, relation).is_some())
+    }
+
     /// Sends definitions, unless the client has all of them.
     fn define(&mut self, definitions: &[Arc<Definition>], out: &mut Vec<Piece>) {
         if definitions.iter().all(|definition| self.sent.get(&definition.oid) == Some(definition)) {
@@ -119,7 +127,11 @@ impl Plugin for PgOutput {
     fn truncate(&mut self, truncation: &Truncation, out: &mut Vec<Piece>) -> Result<()> {
         let mut oids = Vec::new();
         for (table, partition) in &truncation.relations {
-            for leaf in table.catalog.publishing().leaves(&table.table) {
+            let publishing = table.catalog.publishing();
+            let mut leaves = publishing.without_partitions(&table.table);
+            leaves.retain(|relation| self.is_sent_via_root(table, *relation));
+            leaves.extend(publishing.leaves(&table.table));
+            for leaf in leaves {
                 let Some(route) = self.route(table, leaf)? else { continue };
                 let relation = route.relation();
                 // Nothing is sent for a partition whose changes have the name of a relation above it.

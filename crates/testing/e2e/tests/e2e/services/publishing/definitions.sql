@@ -79,6 +79,10 @@ DELETE FROM parts WHERE id = 11
 SELECT relname, relreplident, indrelid::regclass, indisprimary FROM pg_class c LEFT JOIN pg_index ON indexrelid = pg_get_replica_identity_index(c.oid) WHERE relname IN ('t', 'keyless', 'low', 'rest') ORDER BY 1
 SELECT indexrelid::regclass FROM pg_index WHERE indisreplident
 
+-- A published partition that has no partitions yet
+BEGIN; CREATE TABLE deep (a int) PARTITION BY LIST (a); CREATE TABLE hollow PARTITION OF deep FOR VALUES IN (1) PARTITION BY LIST (a); CREATE PUBLICATION hollow FOR TABLE hollow WITH (publish_via_partition_root); SELECT tablename FROM published WHERE pubname = 'hollow'
+ROLLBACK
+
 -- Privileges
 CREATE ROLE ann; GRANT CREATE ON SCHEMA public TO ann; SET ROLE ann; CREATE TABLE own (id int PRIMARY KEY)
 CREATE PUBLICATION mine FOR TABLE own
