@@ -228,13 +228,13 @@ fn remove_dropped_parts(catalog: &mut Catalog, id: RelationId) {
     });
 }
 
-/// Rejects DROP NOT NULL on a column of the index that is a table's replica identity.
+/// Rejects DROP NOT NULL on a column of the index that is the replica identity of a table or partition.
 fn check_identity_not_null(catalog: &Catalog, previous: &Catalog, id: RelationId) -> Result<()> {
     let (Some(table), Some(old)) = (catalog.tables.get(&id), previous.tables.get(&id)) else { return Ok(()) };
-    if !matches!(catalog.publishing().identity(table, None), ReplicaIdentity::Index(_)) {
-        return Ok(());
-    }
-    let identity = catalog.publishing().identity_columns(table, None).unwrap_or_default();
+    let publishing = catalog.publishing();
+    let indexes = publishing.identified_by_index(table).into_iter();
+    let identity: Vec<ColumnId> =
+        indexes.filter_map(|(relation, _)| publishing.identity_columns(table, relation)).flatten().collect();
     let was_not_null = |id: ColumnId| old.columns.iter().any(|column| column.id == id && column.not_null);
     match table.columns.iter().find(|own| !own.not_null && identity.contains(&own.id) && was_not_null(own.id)) {
         Some(column) => {

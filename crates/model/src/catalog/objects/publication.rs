@@ -106,7 +106,7 @@ pub enum ReplicaIdentity {
     Full,
     /// No columns.
     Nothing,
-    /// Those of the index with this name, while it exists.
+    /// Those of the index with this name, while it exists. The name is empty after the index has been dropped.
     Index(String),
 }
 

@@ -197,6 +197,23 @@ impl<'a> Publishing<'a> {
         declared.cloned().unwrap_or_default()
     }
 
+    /// Returns the relations of a table that have REPLICA IDENTITY USING INDEX, each with the name of the index.
+    pub fn identified_by_index(self, table: &Table) -> Vec<(Option<usize>, &'a str)> {
+        let Some(own) = self.catalog.table_publishing.get(&table.id) else { return vec![] };
+        let mut found = vec![];
+        if let ReplicaIdentity::Index(index) = &own.identity {
+            found.push((None, index.as_str()));
+        }
+        for (partition, identity) in &own.partition_identities {
+            if let ReplicaIdentity::Index(index) = identity
+                && let Some(position) = table.fragments.position_of(partition)
+            {
+                found.push((Some(position), index.as_str()));
+            }
+        }
+        found
+    }
+
     /// Returns the name of the index or primary key that is a relation's replica identity.
     pub fn identity_index(self, table: &Table, relation: Option<usize>) -> Option<String> {
         let candidates = table.index_names().filter(|name| table.applies_to(name, relation));

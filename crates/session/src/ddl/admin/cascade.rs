@@ -11,8 +11,8 @@ use crate::ddl::steps::CatalogPreview;
 use crate::ddl::table_parts::rebuild;
 use crate::ddl::{Binder, BoundDdl};
 use atoll_model::{
-    Catalog, CatalogCommand, Error, ErrorKind, NamespaceCommand, ObjectCommand, ObjectId, RelationId, Result,
-    TableChange, TypeChange, TypeCommand,
+    Catalog, CatalogCommand, Error, ErrorKind, NamespaceCommand, ObjectCommand, ObjectId, PublicationCommand,
+    RelationId, ReplicaIdentity, Result, Table, TableChange, TypeChange, TypeCommand,
 };
 use atoll_ports::session::Notice;
 use atoll_sql::syntax::tree::ObjectKind;
@@ -213,11 +213,21 @@ fn drop_one(binder: &Binder<'_>, object: &ObjectId, bound: &mut BoundDdl) -> Res
         },
         (ObjectId::Consumer(_), _) => CatalogCommand::DropConsumer { name: name.to_string() },
         (ObjectId::Fragment(_, fragment), _) => CatalogCommand::DropFragment { name: name.sibling(&fragment) },
-        (ObjectId::Index(_, index), _) => CatalogCommand::DropIndex { name: name.sibling(&index) },
+        (ObjectId::Index(_, index), table) => {
+            if let Some(table) = table {
+                end_replica_identities(catalog, table, &index, bound);
+            }
+            CatalogCommand::DropIndex { name: name.sibling(&index) }
+        }
         (ObjectId::Constraint(_, key), Some(table)) if table.primary_key.as_ref() == Some(&key) => {
             return rebuild::set_primary_key(binder, table, None, bound);
         }
-        (ObjectId::Constraint(_, name), Some(_)) => alter_table(TableChange::DropConstraint { name }),
+        (ObjectId::Constraint(_, name), Some(table)) => {
+            if table.indexes.iter().any(|index| index.constraint && index.name == name) {
+                end_replica_identities(catalog, table, &name, bound);
+            }
+            alter_table(TableChange::DropConstraint { name })
+        }
         (ObjectId::Constraint(_, name), None) => alter_type(TypeChange::DropCheck(name)),
         (ObjectId::Column(_, column), Some(table)) => {
             if rebuild::is_in_chosen_key(binder, table, column) {
@@ -234,4 +244,13 @@ fn drop_one(binder: &Binder<'_>, object: &ObjectId, bound: &mut BoundDdl) -> Res
     };
     bound.cascade(command);
     Ok(())
+}
+
+/// Keeps a later index with the name of a dropped one from becoming a replica identity. Its columns may have NULLs.
+fn end_replica_identities(catalog: &Catalog, table: &Table, index: &str, bound: &mut BoundDdl) {
+    for (relation, _) in catalog.publishing().identified_by_index(table).into_iter().filter(|(_, own)| *own == index) {
+        let name = relation.map_or_else(|| table.name.clone(), |own| table.name.sibling(&table.fragments[own].name));
+        let identity = ReplicaIdentity::Index(String::new());
+        bound.cascade(CatalogCommand::Publication(PublicationCommand::SetIdentity(name, identity)));
+    }
 }

@@ -78,6 +78,10 @@ DELETE FROM parts WHERE id = 1
 DELETE FROM parts WHERE id = 11
 SELECT relname, relreplident, indrelid::regclass, indisprimary FROM pg_class c LEFT JOIN pg_index ON indexrelid = pg_get_replica_identity_index(c.oid) WHERE relname IN ('t', 'keyless', 'low', 'rest') ORDER BY 1
 SELECT indexrelid::regclass FROM pg_index WHERE indisreplident
+BEGIN; ALTER PUBLICATION p SET TABLE t; DROP INDEX by_code; CREATE UNIQUE INDEX by_code ON t (note); UPDATE t SET note = NULL
+ROLLBACK
+BEGIN; ALTER TABLE parts ALTER n SET NOT NULL; CREATE UNIQUE INDEX by_n ON low (n); ALTER TABLE low REPLICA IDENTITY USING INDEX by_n; ALTER TABLE parts ALTER n DROP NOT NULL
+ROLLBACK
 
 -- A published partition that has no partitions yet
 BEGIN; CREATE TABLE deep (a int) PARTITION BY LIST (a); CREATE TABLE hollow PARTITION OF deep FOR VALUES IN (1) PARTITION BY LIST (a); CREATE PUBLICATION hollow FOR TABLE hollow WITH (publish_via_partition_root); SELECT tablename FROM published WHERE pubname = 'hollow'
