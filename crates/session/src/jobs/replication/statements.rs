@@ -116,7 +116,7 @@ impl Statements {
         let column = &self.columns[index];
         let ty = &self.types[index];
         // A comparison gives a parameter the column's type, but neither its modifier nor its fields.
-        if ty.modifier == NO_MODIFIER && ty.row.is_none() {
+        if !adjusts_values(ty) && ty.row.is_none() {
             return format!("{column} = {parameter}");
         }
         format!("{column} = {}", self.as_stored(index, parameter))
@@ -134,14 +134,18 @@ impl Statements {
     fn as_stored(&self, index: usize, parameter: &str) -> String {
         let column = &self.columns[index];
         let ty = &self.types[index];
-        if ty.modifier == NO_MODIFIER {
-            // This gives the parameter the column's type.
-            format!("CASE WHEN false THEN {column} ELSE {parameter} END")
-        } else {
-            // The stored value was rounded or padded in the same way.
+        if adjusts_values(ty) {
             format!("CAST({parameter} AS {})", Type::with_modifier(ty.id, ty.modifier))
+        } else {
+            // This gives the parameter the column's type, whose name need not be on the search path.
+            format!("CASE WHEN false THEN {column} ELSE {parameter} END")
         }
     }
+}
+
+/// Returns true if a type has a modifier that can round or pad its values. That of a vector only checks them.
+fn adjusts_values(ty: &Type) -> bool {
+    ty.modifier != NO_MODIFIER && !ty.id.element().unwrap_or(ty.id).is_pgvector()
 }
 
 /// Appends a parameter, and returns its name in SQL.

@@ -190,17 +190,20 @@ fn changes_find_exactly_their_rows() {
         CREATE UNIQUE INDEX exact ON coded (code COLLATE \"C\"); ALTER TABLE coded REPLICA IDENTITY USING INDEX exact;
         CREATE TABLE rounded (n numeric, c char(2)); ALTER TABLE rounded REPLICA IDENTITY FULL;
         INSERT INTO rounded VALUES (1.5, 'a'); INSERT INTO placed VALUES ('(1,a)'), ('(2,)');
-        CREATE TABLE coarse (k numeric PRIMARY KEY, v int); INSERT INTO coarse VALUES (1.234), (2.345);"
+        CREATE TABLE coarse (k numeric PRIMARY KEY, v int); INSERT INTO coarse VALUES (1.234), (2.345);
+        CREATE TABLE embedded (e text, v int); ALTER TABLE embedded REPLICA IDENTITY FULL;
+        INSERT INTO embedded VALUES ('[1]');"
         .to_owned();
     let mut changes = "DELETE FROM nulls WHERE ctid = '(0,3)'; UPDATE coded SET v = 1 WHERE ctid = '(0,2)';
         DELETE FROM rounded; UPDATE placed SET v = 1; DELETE FROM placed WHERE (k).a = 1;
-        UPDATE coarse SET v = 1; DELETE FROM coarse WHERE k > 2;"
+        UPDATE coarse SET v = 1; DELETE FROM coarse WHERE k > 2; UPDATE embedded SET v = 1;"
         .to_owned();
     let mut queries = vec![
         "SELECT * FROM nulls ORDER BY v".to_owned(),
         "SELECT * FROM coded ORDER BY code COLLATE \"C\"".to_owned(),
         "TABLE rounded".to_owned(),
         "TABLE placed".to_owned(),
+        "TABLE embedded".to_owned(),
         "SELECT v FROM coarse".to_owned(),
     ];
     for (n, (ty, a, b)) in LOOKALIKES.into_iter().enumerate() {
@@ -223,7 +226,8 @@ fn changes_find_exactly_their_rows() {
     run(
         &mut target,
         "CREATE TABLE coded (code text COLLATE caseless, v int); CREATE TABLE rounded (n numeric(5, 2), c char(4));
-         CREATE TABLE coarse (k numeric(5, 2) PRIMARY KEY, v int)",
+         CREATE TABLE coarse (k numeric(5, 2) PRIMARY KEY, v int);
+         CREATE SCHEMA ext; CREATE EXTENSION vector SCHEMA ext; CREATE TABLE embedded (e ext.vector(1), v int)",
     );
     run(&mut target, &subscription(&postgres, "p"));
     assert_same(&mut source, &mut target, &[]);
