@@ -107,6 +107,9 @@ pub(super) async fn execute(cx: &StatementContext, bound: BoundDdl) -> Result<()
                 let progress = index_progress::start_step(cx, command);
                 let owner = (!matches!(step, DdlStep::Replace(_))).then_some(&*cx.identity().current_user);
                 Box::pin(progress.scope(ownership::apply_as_owner(&cx.txn, command.clone(), owner))).await?;
+                if let Some(renewal) = ddl::renewed_guards(&before, &cx.catalog(), command)? {
+                    Box::pin(ownership::apply_as_owner(&cx.txn, renewal, None)).await?;
+                }
                 ddl::check_part_names(&initial_catalog, &before, &cx.catalog())?;
                 if let Some(running) = cx.view.session.running_ddl.lock().last_mut() {
                     running.record(&before, &cx.catalog(), step.keeps_objects());

@@ -144,6 +144,7 @@ fn table_format(catalog: &Catalog, table: &Table) -> u32 {
         (13, table.columns.iter().any(|column| column.widened_from.is_some() || column.is_backfilled)),
         (13, !repartitioning.copies.is_empty() || table.has_target_shards()),
         (13, table.region_column().is_some()),
+        (13, table.default_partition_members().next().is_some()),
         (13, allocation.is_some_and(|allocation| allocation.region.is_some() || !allocation.survive.is_zone())),
         (13, table.shadows.is_some() || table.numbered_like.is_some()),
         (13, table.indexes.iter().any(|index| index.removals.is_some())),

@@ -1,7 +1,8 @@
 //! Binds the indexes and constraints of a single partition.
 //!
 //! Invariant: all fragments of a table have the same definition. An index or CHECK constraint of one fragment is
-//! therefore stored with the table, behind *guards*: conditions that test the fragment's bounds.
+//! therefore stored with the table, behind *guards*: conditions that test the fragment's bounds. Those of a default
+//! partition test the bounds of its siblings, and are [renewed](renewed_guards) whenever a sibling comes or goes.
 
 use crate::ddl::clauses::validation;
 use crate::ddl::names::column_names;
@@ -9,7 +10,7 @@ use crate::ddl::table_parts::index;
 use crate::ddl::{Binder, BoundDdl, DdlStep, object, table_name, undefined_table};
 use atoll_model::{
     Catalog, CatalogCommand, Column, Error, ErrorKind, FragmentBounds, IndexDefinition, NewIndex, ObjectId,
-    PartitionMember, RangeBound, Result, Table, TableChange, Value, choose_name,
+    PartitionMember, RangeBound, Result, Table, TableChange, Value, choose_name, compare_bounds,
 };
 use atoll_query::schema::DEFINITION_SETTINGS;
 use atoll_query::{datums, user_types};
@@ -55,6 +56,8 @@ pub(super) fn add_index(
         Err(_) if is_plain => vec![],
         // Queries would rarely imply the guards on several columns, and so could not use the index.
         Ok(_) if is_plain && !has_one_key => vec![],
+        // Nor would they imply those of a default partition.
+        Ok(_) if is_plain && table.is_in_default_partition(fragment) => vec![],
         other => other?,
     };
     let count = guards.len();
@@ -197,7 +200,88 @@ pub(super) fn guards(catalog: &Catalog, table: &Table, fragment: &str) -> Result
 fn own_guards(catalog: &Catalog, table: &Table, position: usize) -> Result<Vec<Expr>> {
     let key = table.partition_key(table.fragments.parent(position));
     let keys: Vec<_> = table.key_positions_of(key).into_iter().map(|at| &table.columns[at]).collect();
-    match (table.fragments[position].bounds.own(), keys.as_slice()) {
+    let fragment = &table.fragments[position];
+    if *fragment.bounds.own() != FragmentBounds::Default {
+        return bounds_guards(catalog, &keys, fragment.bounds.own(), &fragment.name);
+    }
+    let mut alternatives = vec![];
+    for bounds in sibling_bounds(table, position) {
+        alternatives.push(build::and(bounds_guards(catalog, &keys, &bounds, &fragment.name)?));
+    }
+    let is_in_sibling = match alternatives.len() {
+        0 => return Ok(vec![build::boolean(true)]),
+        1 => alternatives.remove(0),
+        _ => Expr::from(ExprKind::Or(alternatives)),
+    };
+    Ok(vec![ExprKind::Is { operand: Box::new(is_in_sibling), test: IsTest::True, negated: true }.into()])
+}
+
+/// Returns the bounds of a default partition's siblings. Lists and adjacent ranges are merged, because each write to
+/// the table evaluates the guard.
+fn sibling_bounds(table: &Table, position: usize) -> Vec<FragmentBounds> {
+    let mut values: Vec<Value> = vec![];
+    let mut ranges: Vec<(&Vec<RangeBound>, &Vec<RangeBound>)> = vec![];
+    for sibling in table.fragments.children(table.fragments.parent(position)) {
+        match table.fragments[sibling].bounds.own() {
+            FragmentBounds::List(own) => values.extend(own.iter().cloned()),
+            FragmentBounds::Range { from, to } => ranges.push((from, to)),
+            _ => {}
+        }
+    }
+    ranges.sort_by(|a, b| compare_bounds(a.0, b.0));
+    let mut merged: Vec<FragmentBounds> = vec![];
+    for (from, to) in ranges {
+        match merged.last_mut() {
+            Some(FragmentBounds::Range { to: end, .. }) if *end == *from => end.clone_from(to),
+            _ => merged.push(FragmentBounds::Range { from: from.clone(), to: to.clone() }),
+        }
+    }
+    if !values.is_empty() {
+        merged.push(FragmentBounds::List(values));
+    }
+    merged
+}
+
+/// Returns the command that updates the guards of default partitions, if `command` has added or removed a partition.
+/// `before` and `after` are the catalogs around it.
+///
+/// No stored row changes its entries: the rows of a removed partition are gone, and the default partition has none
+/// within the bounds of a new one.
+pub(crate) fn renewed_guards(
+    before: &Catalog,
+    after: &Catalog,
+    command: &CatalogCommand,
+) -> Result<Option<CatalogCommand>> {
+    let changed = match command {
+        CatalogCommand::CreateFragment { table, .. }
+        | CatalogCommand::AlterTable { table, change: TableChange::DetachFragment(_) } => before.table(table),
+        CatalogCommand::DropFragment { name } => before.fragment(name).map(|(table, _)| table),
+        _ => None,
+    };
+    let Some(table) = changed.and_then(|table| after.tables().get(&table.id)) else { return Ok(None) };
+    let mut replacements = vec![];
+    for member in table.default_partition_members() {
+        let name = &member.name;
+        let fragment = member.fragment.as_str();
+        if let Some(check) = table.checks.iter().find(|check| check.name == *name) {
+            let condition = without_guards(table, name, &check.expression).unwrap_or_default();
+            let text = guard_check(after, table, Some(fragment), condition)?;
+            replacements.push((ObjectId::Constraint(table.id, name.clone()), vec![text]));
+        } else if let Some(index) = table.indexes.iter().find(|index| index.name == *name) {
+            // The predicate is the last of the texts.
+            let mut texts: Vec<String> = index.expressions().cloned().collect();
+            let own = texts.pop().and_then(|predicate| without_guards(table, name, &predicate));
+            let own = own.as_deref().map(parse_expression).transpose()?;
+            texts.push(build::and(guards(after, table, fragment)?.into_iter().chain(own)).to_string());
+            replacements.push((ObjectId::Index(table.id, name.clone()), texts));
+        }
+    }
+    Ok((!replacements.is_empty()).then_some(CatalogCommand::ReplaceTexts(replacements)))
+}
+
+/// Returns the guards for list or range bounds. `fragment` is the name in the error for other bounds.
+fn bounds_guards(catalog: &Catalog, keys: &[&Column], bounds: &FragmentBounds, fragment: &str) -> Result<Vec<Expr>> {
+    match (bounds, keys) {
         (FragmentBounds::List(values), [key]) => {
             let operand = key_value(key)?;
             let column = || operand.clone();
@@ -216,18 +300,15 @@ fn own_guards(catalog: &Catalog, table: &Table, position: usize) -> Result<Vec<E
         }
         (FragmentBounds::Range { from, to }, [_, later @ ..]) => {
             let mut all =
-                vec![range_guard(catalog, &keys, from, [">=", ">"])?, range_guard(catalog, &keys, to, ["<", "<="])?];
+                vec![range_guard(catalog, keys, from, [">=", ">"])?, range_guard(catalog, keys, to, ["<", "<="])?];
             // No range holds a key with a NULL, but a comparison of rows stops at the first difference.
             for key in later {
                 all.push(build::is_not_null(key_value(key)?));
             }
             Ok(all)
         }
-        _ => {
-            let name = &table.fragments[position].name;
-            Err(Error::unsupported(format!("fragment \"{name}\" cannot have its own CHECK or unique constraint"))
-                .detail("This requires list or range bounds."))
-        }
+        _ => Err(Error::unsupported(format!("fragment \"{fragment}\" cannot have its own CHECK or unique constraint"))
+            .detail("This requires list or range partitioning.")),
     }
 }
 

@@ -2,9 +2,10 @@
 //! replication.
 
 use crate::{
-    Check, CollatedOrder, CollationRef, ColumnId, DeclaredType, ForeignKey, FragmentId, Fragmentation, Fragments,
-    GlobalIndex, HiddenValue, IndexDefinition, IndexId, LeaderlessOptions, OnReplicaDown, PartitionMember, ReadBalance,
-    RelationId, RelationName, RepartitionState, Replication, SORT_KEY_VERSION, SqlType, StoredComparison, Value,
+    Check, CollatedOrder, CollationRef, ColumnId, DeclaredType, ForeignKey, FragmentBounds, FragmentId, Fragmentation,
+    Fragments, GlobalIndex, HiddenValue, IndexDefinition, IndexId, LeaderlessOptions, OnReplicaDown, PartitionMember,
+    ReadBalance, RelationId, RelationName, RepartitionState, Replication, SORT_KEY_VERSION, SqlType, StoredComparison,
+    Value,
 };
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -371,6 +372,18 @@ impl Table {
     /// Looks up an index or constraint that applies to only one fragment.
     pub fn partition_member(&self, name: &str) -> Option<&PartitionMember> {
         self.partition_members.iter().find(|member| member.name == name)
+    }
+
+    /// Returns the indexes and constraints whose guards depend on the siblings of a default partition.
+    pub fn default_partition_members(&self) -> impl Iterator<Item = &PartitionMember> {
+        let guarded = self.partition_members.iter().filter(|member| member.guards > 0);
+        guarded.filter(move |member| self.is_in_default_partition(&member.fragment))
+    }
+
+    /// Returns true if the fragment with this name is a default partition, or is under one.
+    pub fn is_in_default_partition(&self, fragment: &str) -> bool {
+        let is_default = |position: usize| *self.fragments[position].bounds.own() == FragmentBounds::Default;
+        self.fragments.position_of(fragment).is_some_and(|own| self.fragments.ancestors(own).any(is_default))
     }
 
     /// Returns the positions of the only fragments to which a constraint applies, or `None` if it applies to all.
