@@ -204,7 +204,7 @@ impl<'a> TableEntry<'a> {
                 oid: derived_oid(FIRST_INDEX, self.oid(), number),
                 name: name.clone(),
                 stored_name: name,
-                is_primary: number == 0 || definition.primary,
+                is_primary: table.is_primary_key(name),
                 definition,
                 is_constraint,
                 parent: is_inherited.then(|| self.parent_member(FIRST_INDEX, number)),

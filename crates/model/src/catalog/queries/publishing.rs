@@ -219,7 +219,7 @@ impl<'a> Publishing<'a> {
         let candidates = table.index_names().filter(|name| table.applies_to(name, relation));
         let mut keys = candidates.filter(|name| key_columns(table, name).is_some());
         match self.identity(table, relation) {
-            ReplicaIdentity::Default => keys.find(|name| is_primary(table, name)).cloned(),
+            ReplicaIdentity::Default => keys.find(|name| table.is_primary_key(name)).cloned(),
             ReplicaIdentity::Index(declared) => keys.find(|name| **name == declared).cloned(),
             ReplicaIdentity::Full | ReplicaIdentity::Nothing => None,
         }
@@ -235,7 +235,8 @@ impl<'a> Publishing<'a> {
 
     /// Returns the columns of a relation's primary key, unless it has none or that is deferrable.
     pub fn primary_key_columns(self, table: &Table, relation: Option<usize>) -> Option<Vec<ColumnId>> {
-        let mut names = table.index_names().filter(|name| table.applies_to(name, relation) && is_primary(table, name));
+        let mut names =
+            table.index_names().filter(|name| table.applies_to(name, relation) && table.is_primary_key(name));
         names.find_map(|name| key_columns(table, name))
     }
 
@@ -287,11 +288,6 @@ fn mismatch(
     let has_generated = table.columns.iter().any(|column| column.expression.is_some() && identity.contains(&column.id));
     (has_generated && !is_full && !publication.options.generated_columns)
         .then_some("Replica identity must not contain unpublished generated columns.")
-}
-
-fn is_primary(table: &Table, name: &str) -> bool {
-    table.primary_key.as_deref() == Some(name)
-        || table.indexes.iter().any(|index| index.name == name && index.declared().primary)
 }
 
 /// Returns the columns of an index or primary key, if their values identify a row at all times.

@@ -12,8 +12,8 @@ use crate::ddl::table_parts::{column, index, index_constraint, rebuild};
 use crate::ddl::table_parts::{constraint, table_constraint};
 use crate::ddl::{Binder, BoundDdl, DdlStep};
 use atoll_model::{
-    BLOBS_TABLE, CatalogCommand, Error, ErrorKind, NewIndex, ObjectCommand, ObjectId, Result, Table, TableChange,
-    Value, choose_name,
+    BLOBS_TABLE, CatalogCommand, Error, ErrorKind, IndexDefinition, NewIndex, ObjectCommand, ObjectId, Result, Table,
+    TableChange, Value, choose_name,
 };
 use atoll_sql::syntax::build;
 use atoll_sql::syntax::tree::{
@@ -165,11 +165,16 @@ pub(super) fn add_resolved(
         (TableConstraint::PrimaryKey { name, columns }, Some(fragment)) => {
             for own in column::visible(table).filter(|own| !own.not_null && columns.contains(&own.name)) {
                 let (binder, table) = preview.table_after(bound, &table.name)?;
-                let check = TableConstraint::Check { name: None, expr: &build::is_not_null(build::column(&own.name)) };
-                add_resolved(&binder, table, Some(fragment), check, validator, bound)?;
+                let condition = build::is_not_null(build::column(&own.name));
+                // A dump has this constraint before the key.
+                if !partition_member::has_check(table, fragment, &condition.to_string()) {
+                    let check = TableConstraint::Check { name: None, expr: &condition };
+                    add_resolved(&binder, table, Some(fragment), check, validator, bound)?;
+                }
             }
             let (binder, table) = preview.table_after(bound, &table.name)?;
-            let index = NewIndex { name, unique: true, constraint: true, ..NewIndex::new(columns) };
+            let definition = IndexDefinition { primary: true, ..IndexDefinition::plain(&columns, true) };
+            let index = NewIndex::declare(name, definition, true);
             return partition_member::add_index(&binder, table, fragment, index, bound);
         }
         (TableConstraint::Unique(index), None) => return index::add(binder, table, index, bound),

@@ -103,7 +103,9 @@ pub(super) fn add_members(
     };
     for name in source.index_names().filter(|name| is_selected(name)) {
         let free = kept(name).filter(|name| !binder.catalog.names().contains_key(&target.sibling(name)));
-        let index = NewIndex::declare(free, partition_member::definition_of(source, name), source.has_constraint(name));
+        let mut definition = partition_member::definition_of(source, name);
+        definition.primary |= rows == Rows::Kept && source.is_primary_key(name);
+        let index = NewIndex::declare(free, definition, source.has_constraint(name));
         add(name, TableConstraint::Unique(index))?;
     }
     for check in source.checks.iter().filter(|check| is_selected(&check.name)) {

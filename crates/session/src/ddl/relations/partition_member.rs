@@ -47,8 +47,12 @@ pub(super) fn add_index(
         bound.notice("00000", format!("index \"{name}\" already covers partition \"{fragment}\", skipping"));
         return Ok(());
     }
-    // Several fragments can each have a primary key.
-    definition.primary = false;
+    // Several fragments can each have a primary key, so the member records it.
+    let is_primary = std::mem::take(&mut definition.primary);
+    if is_primary && has_own_primary_key(table, fragment) {
+        let message = format!("multiple primary keys for table \"{fragment}\" are not allowed");
+        return Err(Error::new(ErrorKind::InvalidTableDefinition, message));
+    }
     let is_plain = !definition.unique && !definition.is_exclusion();
     let has_one_key = table.without_shards().fragmentation_positions().len() == 1;
     let guards = match guards(binder.catalog, table, fragment) {
@@ -66,19 +70,41 @@ pub(super) fn add_index(
         definition.predicate = Some(build::and(guards.into_iter().chain(own)).to_string());
     }
     let is_taken = |name: &str| binder.catalog.names().contains_key(&table.name.sibling(name));
-    let label = if index.constraint { "key" } else { "idx" };
-    let name = index.name.unwrap_or_else(|| choose_name(fragment, &index.columns.join("_"), label, is_taken));
+    let (columns, label) = match (is_primary, index.constraint) {
+        (true, _) => (String::new(), "pkey"),
+        (false, true) => (index.columns.join("_"), "key"),
+        (false, false) => (index.columns.join("_"), "idx"),
+    };
+    let name = index.name.unwrap_or_else(|| choose_name(fragment, &columns, label, is_taken));
     let index = NewIndex::declare(Some(name.clone()), definition, index.constraint);
     validation::with_stored_path(binder, |binder| index::add(binder, table, index, bound))?;
-    assign(table, fragment, &name, count, bound);
+    let member = PartitionMember { name, fragment: fragment.to_owned(), guards: count, is_primary };
+    bound.alter(table, TableChange::AddPartitionMember(member));
     Ok(())
+}
+
+fn has_own_primary_key(table: &Table, fragment: &str) -> bool {
+    let mut members = table.partition_members.iter().filter(|own| own.is_primary && own.fragment == fragment);
+    members.any(|own| table.declared_indexes().any(|index| index.name == own.name) && table.is_primary_key(&own.name))
+}
+
+/// Returns true if a valid CHECK constraint that applies to a fragment has this condition.
+pub(super) fn has_check(table: &Table, fragment: &str, condition: &str) -> bool {
+    let position = table.fragments.position_of(fragment);
+    table.checks.iter().any(|own| {
+        !own.not_valid
+            && !table.is_hidden_constraint(&own.name)
+            && table.applies_to(&own.name, position)
+            && without_guards(table, &own.name, &own.expression).as_deref() == Some(condition)
+    })
 }
 
 /// Returns an index with this definition that a fragment inherits.
 fn inherited_index<'t>(table: &'t Table, fragment: &str, definition: &IndexDefinition<String>) -> Option<&'t String> {
     let mut names =
         table.primary_key.iter().chain(table.declared_indexes().filter(|own| !own.invalid).map(|own| &own.name));
-    names.find(|name| inherits(table, fragment, name) && definition_of(table, name) == *definition)
+    let is_equal = |own: IndexDefinition<String>| IndexDefinition { primary: definition.primary, ..own } == *definition;
+    names.find(|name| inherits(table, fragment, name) && is_equal(definition_of(table, name)))
 }
 
 /// Returns true if an index or constraint applies to the parent of a fragment.
@@ -156,9 +182,9 @@ pub(super) fn attach_to_merged_index(
     attach_index(table, inherited, name, bound)
 }
 
-/// Records that an index or constraint belongs to a fragment.
+/// Records that a CHECK constraint or a foreign key belongs to a fragment.
 pub(super) fn assign(table: &Table, fragment: &str, name: &str, guards: usize, bound: &mut BoundDdl) {
-    let member = PartitionMember { name: name.to_owned(), fragment: fragment.to_owned(), guards };
+    let member = PartitionMember { name: name.to_owned(), fragment: fragment.to_owned(), guards, is_primary: false };
     bound.alter(table, TableChange::AddPartitionMember(member));
 }
 

@@ -131,6 +131,10 @@ pub(super) fn declare_index(catalog: &mut Catalog, table: &mut Table, original: 
     let definition = declared.declared().into_owned();
     let is_carried = |own: &Index| own.id == id && own.invalid && own.declared().has_same_entries(&definition);
     let position = table.indexes.iter().position(is_carried).ok_or_else(|| unusable_number(table, id))?;
+    // The draft has the NOT NULL of a primary key.
+    for column in &mut table.columns {
+        column.not_null |= draft.columns.iter().any(|own| own.id == column.id && own.not_null);
+    }
     let index = &mut table.indexes[position];
     index.name = declared.name;
     index.constraint = declared.constraint;

@@ -54,6 +54,9 @@ pub struct PartitionMember {
     /// The number of leading operands that test the fragment's bounds: of AND in an index's predicate, or of OR in a
     /// CHECK constraint.
     pub guards: usize,
+    /// True if the index was declared as the fragment's primary key. It is enforced like a unique constraint.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_primary: bool,
 }
 
 /// A CHECK constraint.

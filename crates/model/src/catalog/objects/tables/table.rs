@@ -374,6 +374,20 @@ impl Table {
         self.partition_members.iter().find(|member| member.name == name)
     }
 
+    /// Returns true if this name is that of the primary key of the table, or of one of its partitions. A partition
+    /// that inherits a primary key has no other, so its own counts as a unique constraint.
+    pub fn is_primary_key(&self, name: &str) -> bool {
+        let Some(member) = self.partition_member(name) else {
+            return self.primary_key.as_deref() == Some(name)
+                || self.indexes.iter().any(|index| index.name == name && index.is_primary());
+        };
+        if !member.is_primary || !self.primary_key_columns().is_empty() {
+            return false;
+        }
+        let parent = self.fragments.position_of(&member.fragment).and_then(|own| self.fragments.parent(own));
+        !self.partition_members.iter().any(|other| other.is_primary && self.is_within(parent, &other.fragment))
+    }
+
     /// Returns the indexes and constraints whose guards depend on the siblings of a default partition.
     pub fn default_partition_members(&self) -> impl Iterator<Item = &PartitionMember> {
         let guarded = self.partition_members.iter().filter(|member| member.guards > 0);
