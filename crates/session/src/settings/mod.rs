@@ -44,8 +44,9 @@ use builtin::{
     BUILTIN_SETTINGS, DISABLED_ROUTES, READ_ONLY_SETTINGS, REPORTED_SETTINGS, ROLE_SETTINGS, needs_superuser,
 };
 use clock::ClockChange;
+use parking_lot::Mutex;
 use parsed::ParsedSettings;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 use values::{format_duration, read_only_error, validate};
@@ -65,6 +66,9 @@ pub(crate) struct Settings {
     /// the values, so that a copy cannot take much memory between two checks of the budget.
     custom: BTreeMap<String, Arc<str>>,
     custom_defaults: BTreeMap<String, Arc<str>>,
+    /// The user-defined settings that the session has ever set. As in PostgreSQL, one that has lost its value is the
+    /// empty string. Copies share the names, so that no rollback removes one.
+    placeholders: Arc<Mutex<BTreeSet<String>>>,
     changed: Vec<&'static str>,
     /// The values that SET LOCAL has overridden, which are restored when the transaction ends.
     saved_by_local: BTreeMap<String, Option<Arc<str>>>,
@@ -104,6 +108,7 @@ impl Settings {
             values,
             custom: BTreeMap::new(),
             custom_defaults: BTreeMap::new(),
+            placeholders: Arc::default(),
             changed: vec![],
             has_fixed_role: false,
             restricted_to: None,
@@ -136,9 +141,11 @@ impl Settings {
         match Self::canonical(name)? {
             SettingName::Builtin(name) => Ok(&self.values[name]),
             SettingName::Unlisted(setting) => Ok(self.unlisted_value(setting)),
-            SettingName::Custom(custom) => {
-                self.custom.get(&custom).map(|value| &**value).ok_or_else(|| unrecognized(name))
-            }
+            SettingName::Custom(custom) => match self.custom.get(&custom) {
+                Some(value) => Ok(&**value),
+                None if self.placeholders.lock().contains(&custom) => Ok(""),
+                None => Err(unrecognized(name)),
+            },
         }
     }
 
@@ -214,10 +221,18 @@ impl Settings {
             SettingName::Custom(name) => {
                 self.saved_by_local.remove(&name);
                 let value = value.map(Arc::<str>::from).or_else(|| self.custom_defaults.get(&name).cloned());
+                self.add_placeholder(&name);
                 self.put_custom(name, Some(value.unwrap_or_default()))?;
             }
         }
         Ok(())
+    }
+
+    fn add_placeholder(&self, name: &str) {
+        let mut placeholders = self.placeholders.lock();
+        if placeholders.len() < MAX_CUSTOM_SETTINGS && !placeholders.contains(name) {
+            placeholders.insert(name.to_owned());
+        }
     }
 
     /// Like [`Settings::set`], for a value that the client sends when it connects.
@@ -597,12 +612,16 @@ impl Settings {
         let changed = changed.filter(|((name, _), _)| is_known(name));
         let changed = changed.map(|((name, value), _)| ((*name).to_owned(), value.clone()));
         let values = changed.chain(self.custom.iter().map(|(name, value)| (name.clone(), value.to_string())));
+        let placeholders = self.placeholders.lock();
+        let unset = placeholders.iter().filter(|name| !self.custom.contains_key(*name));
+        let unset = unset.take(MAX_CUSTOM_SETTINGS.saturating_sub(self.custom.len()));
+        let values = values.chain(unset.map(|name| (name.clone(), String::new())));
         CallSettings { database: self.identity.database, values: values.collect(), has_fixed_role: self.has_fixed_role }
     }
 
     /// The inverse of [`Settings::for_call`]. The session's node has validated the values.
     pub(crate) fn of_call(shipped: &CallSettings) -> Result<Settings> {
-        let mut settings = Settings::clone(&BUILTIN);
+        let mut settings = Settings { placeholders: Arc::default(), ..Settings::clone(&BUILTIN) };
         for (name, value) in &shipped.values {
             match Self::canonical(name)? {
                 SettingName::Builtin(name) => settings.put(name, value.clone()),
