@@ -232,7 +232,8 @@ impl SetClause<'_> {
             _ => false,
         };
         let value = match value {
-            None => check_default(target).and_then(|()| self.table.default_value(b, index))?,
+            None if is_generated => check_default(target).and_then(|()| self.table.default_value(b, index))?,
+            None => check_default(target).and_then(|()| self.table.updated_default(b, &target.name.name, index))?,
             Some(_) if is_generated => {
                 let message = format!("column \"{}\" can only be updated to DEFAULT", column.name);
                 return Err(generated_always(column, message));

@@ -175,6 +175,18 @@ impl TargetTable {
         }
     }
 
+    /// Like [`TargetTable::default_value`], for an update of the column `name`. Unlike an insert, that of a view does
+    /// not fall back to the defaults of the relations under it.
+    pub fn updated_default(&self, b: &mut Binder<'_>, name: &str, index: usize) -> Result<Expr> {
+        let Some(named) = self.views.first() else { return self.default_value(b, index) };
+        let column = &self.table.columns[index];
+        let options = rules::view_options(b, &named.view);
+        match options.zip(named.view.column_index(name)).and_then(|(options, own)| options.defaults.get(&own)) {
+            Some(text) => bind_default(b, &parse_expression(text).map_err(Error::without_position)?, column),
+            None => domain::default_value(b, &column.ty),
+        }
+    }
+
     /// Builds the operator that applies `actions` for the rows of `input`.
     pub fn modify(&self, b: &mut Binder<'_>, actions: Vec<(Option<Expr>, Action)>) -> Result<Modify> {
         let table = Arc::clone(&self.table);
