@@ -34,12 +34,12 @@ pub fn parse_i64(text: &str) -> Result<i64> {
     text.parse::<i64>().or_else(|_| parse_integer(text, "bigint"))
 }
 
-/// Parses a signed integer of the named type.
+/// Parses a signed integer of the named type. Like a literal, it can have a prefix such as `0x`, and underscores.
 ///
 /// # Errors
 /// 22P02 for invalid syntax, and 22003 if the value is out of range.
 pub fn parse_integer<T: TryFrom<i128>>(text: &str, type_name: &str) -> Result<T> {
-    let (value, rest) = leading_integer(text, type_name)?;
+    let (value, rest) = leading_integer(text, type_name, split_literal)?;
     // Before other characters, the digits are out of range only if their negation is too.
     if !rest.is_empty() && T::try_from(-value.abs()).is_ok() {
         return Err(invalid_text(type_name, text));
@@ -52,7 +52,7 @@ pub fn parse_integer<T: TryFrom<i128>>(text: &str, type_name: &str) -> Result<T>
 /// # Errors
 /// As [`parse_integer`].
 pub fn parse_oid(text: &str) -> Result<u32> {
-    let (value, "") = leading_integer(text, "oid")? else { return Err(invalid_text("oid", text)) };
+    let (value, "") = leading_integer(text, "oid", split_decimal)? else { return Err(invalid_text("oid", text)) };
     // PostgreSQL reduces the number to 64 bits before it checks the range.
     let value = value as i64;
     if !(i64::from(i32::MIN)..=i64::from(u32::MAX)).contains(&value) {
@@ -62,14 +62,48 @@ pub fn parse_oid(text: &str) -> Result<u32> {
 }
 
 /// Returns the number at the start of `text`, whose magnitude must fit in 64 bits, and the trimmed text after it.
-fn leading_integer<'a>(text: &'a str, type_name: &str) -> Result<(i128, &'a str)> {
+fn leading_integer<'a>(text: &'a str, type_name: &str, split: fn(&str) -> Split<'_>) -> Result<(i128, &'a str)> {
     let (negative, unsigned) = split_sign(text.trim_matches(is_space));
-    let (digits, rest) = split_digits(unsigned);
+    let Split { radix, digits, rest } = split(unsigned);
     if digits.is_empty() {
         return Err(invalid_text(type_name, text));
     }
-    let magnitude = i128::from(digits.parse::<u64>().map_err(|_| out_of_range(text, type_name))?);
+    let mut magnitude = 0_u64;
+    for digit in digits.chars().filter_map(|digit| digit.to_digit(radix)) {
+        let next = magnitude.checked_mul(u64::from(radix)).and_then(|shifted| shifted.checked_add(u64::from(digit)));
+        magnitude = next.ok_or_else(|| out_of_range(text, type_name))?;
+    }
+    let magnitude = i128::from(magnitude);
     Ok((if negative { -magnitude } else { magnitude }, rest))
+}
+
+/// A text that is split after its leading digits.
+struct Split<'a> {
+    radix: u32,
+    /// The digits, with any underscores between them.
+    digits: &'a str,
+    rest: &'a str,
+}
+
+fn split_decimal(text: &str) -> Split<'_> {
+    let (digits, rest) = split_digits(text);
+    Split { radix: 10, digits, rest }
+}
+
+/// An underscore must precede a digit, and must follow a digit or the prefix.
+fn split_literal(text: &str) -> Split<'_> {
+    let (radix, number) = match text.as_bytes() {
+        [b'0', b'x' | b'X', ..] => (16, &text[2..]),
+        [b'0', b'o' | b'O', ..] => (8, &text[2..]),
+        [b'0', b'b' | b'B', ..] => (2, &text[2..]),
+        [b'_', ..] => return split_decimal(text),
+        _ => (10, text),
+    };
+    let bytes = number.as_bytes();
+    let is_digit = |at: usize| bytes.get(at).is_some_and(|byte| char::from(*byte).is_digit(radix));
+    let length = (0..bytes.len()).take_while(|&at| is_digit(at) || (bytes[at] == b'_' && is_digit(at + 1))).count();
+    let (digits, rest) = number.split_at(length);
+    Split { radix, digits, rest }
 }
 
 fn out_of_range(text: &str, type_name: &str) -> Error {
@@ -114,7 +148,11 @@ mod tests {
             err,
             Err((ErrorKind::NumericOutOfRange, "value \"2147483648\" is out of range for type integer".into()))
         );
-        for bad in ["", "-", "1 2", "1.0", "0x10", "１"] {
+        for (text, expected) in [("0x1f", 31), (" -0X8000 ", i16::MIN), ("0o_17", 15), ("+0b101", 5), ("1_000", 1000)] {
+            assert_eq!(parse_i16(text).ok(), Some(expected), "{text}");
+        }
+        assert_eq!(parse_i16("0x8000").map_err(|e| e.kind()), Err(ErrorKind::NumericOutOfRange));
+        for bad in ["", "-", "1 2", "1.0", "0x", "0x1f_", "0b2", "_1", "1__0", "１"] {
             assert_eq!(parse_i64(bad).map_err(|e| e.kind()), Err(ErrorKind::InvalidText), "{bad}");
         }
     }
