@@ -17,7 +17,7 @@ use atoll_sql::syntax::tree::FetchDirection;
 use atoll_sql::types::{Datum, RowType};
 use futures::TryStreamExt;
 use std::collections::HashMap;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use tokio::sync::{Mutex, OwnedMutexGuard};
 
 /// Maximum size of the rows that the cursors of routines keep in memory.
@@ -170,9 +170,15 @@ struct Entry {
     savepoint_depth: usize,
     /// True once the declaring transaction has committed.
     is_committed: bool,
+    /// Alive while a FOR loop reads the cursor.
+    pin: Weak<()>,
 }
 
 impl Entry {
+    fn is_pinned(&self) -> bool {
+        self.pin.strong_count() > 0
+    }
+
     fn lend(&self, name: &str) -> Result<OwnedMutexGuard<Cursor>> {
         let running = |_| Error::new(ErrorKind::NotInPrerequisiteState, format!("portal \"{name}\" cannot be run"));
         self.cursor.clone().try_lock_owned().map_err(running)
@@ -218,8 +224,18 @@ impl OpenCursors {
         self.undo.compact(|other| self.open.contains_key(other));
         self.undo.record(&name, || None);
         let cursor = Arc::new(Mutex::new(cursor));
-        self.open.insert(name.clone(), Entry { cursor, declaration, bytes, savepoint_depth, is_committed: false });
+        let entry = Entry { cursor, declaration, bytes, savepoint_depth, is_committed: false, pin: Weak::new() };
+        self.open.insert(name.clone(), entry);
         Ok(name)
+    }
+
+    /// Keeps CLOSE and the end of the transaction from closing a cursor, until the result is dropped.
+    pub(crate) fn pin(&mut self, name: &str) -> Arc<()> {
+        let pin = Arc::new(());
+        if let Some(entry) = self.open.get_mut(name) {
+            entry.pin = Arc::downgrade(&pin);
+        }
+        pin
     }
 
     /// Lends a cursor. Fails if the caller is a routine within that cursor's query.
@@ -290,6 +306,9 @@ impl OpenCursors {
 
     pub(crate) fn close(&mut self, name: &str) -> Result<()> {
         drop(self.get(name)?);
+        if self.open.get(name).is_some_and(Entry::is_pinned) {
+            return Err(Error::with_sqlstate("24000", format!("cannot drop pinned portal \"{name}\"")));
+        }
         self.open.remove(name);
         Ok(())
     }
@@ -323,7 +342,7 @@ impl OpenCursors {
         self.undo = UndoLog::default();
         self.open.retain(|_, entry| {
             entry.is_committed |= committed && entry.has_hold();
-            entry.is_committed
+            entry.is_committed || entry.is_pinned()
         });
     }
 }

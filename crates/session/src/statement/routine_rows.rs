@@ -1,7 +1,7 @@
 //! The rows of a cursor that a routine has opened, and its position among them.
 //!
 //! Invariants:
-//! - A cursor holds all its rows, which can spill, and ends with its transaction.
+//! - A cursor holds all its rows, which can spill, and ends with its transaction or its FOR loop.
 //! - Rows are numbered from 1. Position 0 is before the first row. A row that is skipped gets no number.
 
 use super::current_row::CurrentRow;

@@ -178,7 +178,7 @@ fn check_writable(i: &Interpreter<'_>, id: VariableId) -> Result<()> {
 }
 
 /// Runs the query of a cursor.
-pub(super) async fn cursor_rows(i: &mut Interpreter<'_>, open: &OpenCursor) -> Result<Rows> {
+async fn cursor_rows(i: &mut Interpreter<'_>, open: &OpenCursor) -> Result<Rows> {
     for (parameter, argument) in &open.arguments {
         let value = i.evaluate(argument).await?;
         i.assign(&(*parameter).into(), value).await?;
@@ -217,6 +217,20 @@ pub(super) async fn open(i: &mut Interpreter<'_>, open: &OpenCursor) -> Result<(
     let name = view.session.cursors.lock().open(name, cursor, None, view.savepoints)?;
     i.variables[open.variable].value = name.into();
     Ok(())
+}
+
+/// Opens the cursor of a FOR loop, and returns its name and its pin.
+pub(super) async fn open_for_loop(i: &mut Interpreter<'_>, open: &OpenCursor) -> Result<(String, Arc<()>)> {
+    let (columns, rows, tracker) = cursor_rows(i, open).await?;
+    let view = &i.frame.cx.view;
+    // The variable's own name is only a default. The routines that the loop calls may have the same one.
+    let declared: &str = &i.body.program.variables[open.variable].name;
+    let name = cursor_name(i, open.variable)?.filter(|name| *name != declared);
+    let cursor = Cursor::Routine(Box::new(RoutineRows::new(columns, rows, tracker, open.no_scroll)));
+    let mut cursors = view.session.cursors.lock();
+    let name = cursors.open(name, cursor, None, view.savepoints)?;
+    let pin = cursors.pin(&name);
+    Ok((name, pin))
 }
 
 pub(super) async fn fetch(i: &mut Interpreter<'_>, fetch: &Fetch) -> Result<()> {

@@ -1,4 +1,4 @@
-//! WHERE CURRENT OF with a cursor variable. The cursor of a FOR loop has no name under which the session knows it.
+//! WHERE CURRENT OF with a cursor variable.
 
 use super::commands::opened_name;
 use super::interpreter::Interpreter;
@@ -16,10 +16,7 @@ fn table_id(i: &Interpreter<'_>, name: &QualifiedName) -> Option<RelationId> {
 
 /// Sets the variable that holds the address of the cursor's current row.
 pub(super) fn locate(i: &mut Interpreter<'_>, current: &CurrentOf) -> Result<()> {
-    let row = match i.loop_rows.iter().rfind(|(cursor, _)| *cursor == current.cursor) {
-        Some((_, row)) => Some(row.clone()),
-        None => i.frame.cx.view.session.cursor(opened_name(i, current.cursor)?)?.current_row()?,
-    };
+    let row = i.frame.cx.view.session.cursor(opened_name(i, current.cursor)?)?.current_row()?;
     let cursor = &i.body.program.variables[current.cursor].name;
     let found = address(cursor, row, table_id(i, &current.table), &current.table.name)?;
     i.variables[current.address] = Typed::new(found, TypeId::TID);

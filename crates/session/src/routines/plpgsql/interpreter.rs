@@ -5,14 +5,13 @@
 use crate::routines::convert::{self, Typed};
 use crate::routines::frame::Frame;
 use crate::routines::statements::{self, Names, Output, Source};
-use crate::statement::current_row::CurrentRow;
 use crate::statement::routines::PlanSlot;
 use atoll_model::{Error, ErrorKind, Result};
 use atoll_query::row::ValueSpool;
 use atoll_sql::algebra::{Routine, RowIds};
 use atoll_sql::bind::variable_field;
 use atoll_sql::catalog::TypeId;
-use atoll_sql::syntax::plpgsql::{Program, Scope, Sql, Target, VariableId};
+use atoll_sql::syntax::plpgsql::{Program, Scope, Sql, Target};
 use atoll_sql::types::{Collation, Datum, NO_MODIFIER, Settings, Type};
 
 static BOOLEAN: Type = Type::with_modifier(TypeId::BOOL, NO_MODIFIER);
@@ -56,8 +55,6 @@ pub(super) struct Interpreter<'a> {
     /// The error that the innermost running handler has caught.
     pub caught: Option<Error>,
     pub place: Place,
-    /// For each cursor variable whose FOR loop is running, its current row.
-    pub loop_rows: Vec<(VariableId, CurrentRow)>,
 }
 
 pub(super) fn null_error(message: impl Into<String>) -> Error {
@@ -83,17 +80,7 @@ impl<'a> Interpreter<'a> {
         variables.extend(body.types[variables.len()..].iter().map(|ty| Typed::new(Datum::Null, ty.clone())));
         let results = ValueSpool::default();
         let place = Place::End;
-        Interpreter {
-            frame,
-            routine,
-            body,
-            variables,
-            results,
-            row_count: 0,
-            caught: None,
-            loop_rows: Vec::new(),
-            place,
-        }
+        Interpreter { frame, routine, body, variables, results, row_count: 0, caught: None, place }
     }
 
     pub fn set_found(&mut self, found: bool) {

@@ -6,11 +6,11 @@ use super::commands;
 use super::control::{self, Pending};
 use super::interpreter::{Flow, Interpreter, null_error};
 use crate::routines::convert::Typed;
-use crate::statement::current_row::CurrentRow;
 use atoll_model::{Error, ErrorKind, Result};
 use atoll_query::row::{RowSpool, RowTracker};
 use atoll_sql::algebra::RowIds;
 use atoll_sql::syntax::plpgsql::{IntegerRange, Loop, LoopKind, OpenCursor, Target};
+use atoll_sql::syntax::tree::FetchDirection;
 use atoll_sql::types::{Array, Datum, RowType};
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -85,22 +85,28 @@ async fn over_integers(i: &mut Interpreter<'_>, repeated: &Loop, range: &Integer
 }
 
 async fn over_cursor(i: &mut Interpreter<'_>, repeated: &Loop, target: &Target, open: &OpenCursor) -> Result<Flow> {
-    let (columns, rows, tracker) = commands::cursor_rows(i, open).await?;
+    let (name, pin) = commands::open_for_loop(i, open).await?;
+    let earlier = std::mem::replace(&mut i.variables[open.variable].value, name.clone().into());
+    let flow = fetch_each(i, repeated, target, &name).await;
+    i.variables[open.variable].value = earlier;
+    drop(pin);
+    let closed = i.frame.cx.view.session.cursors.lock().close(&name);
+    flow.and_then(|flow| closed.map(|()| flow))
+}
+
+/// Runs the body for each row of an open cursor, which the body may move too.
+async fn fetch_each(i: &mut Interpreter<'_>, repeated: &Loop, target: &Target, name: &str) -> Result<Flow> {
     let mut pending = Pending::new();
-    let found = !rows.is_empty();
+    let mut found = false;
     let mut flow = None;
-    for (index, row) in rows.into_iter().enumerate() {
-        if tracker.as_ref().is_some_and(|tracker| tracker.skips(index)) {
-            continue;
-        }
-        i.assign(target, Typed::row(&columns, row?)?).await?;
-        i.loop_rows.push((open.variable, CurrentRow { tracker: tracker.clone(), index }));
-        let result = control::statements_with(i, &repeated.body, &mut pending).await;
-        i.loop_rows.pop();
-        flow = flow_after(repeated, result?);
-        if flow.is_some() {
-            break;
-        }
+    while flow.is_none() {
+        let mut cursor = i.frame.cx.view.session.cursor(name)?;
+        let (columns, row) = Box::pin(cursor.fetch_row(FetchDirection::Forward(1))).await?;
+        drop(cursor);
+        let Some(row) = row else { break };
+        found = true;
+        i.assign(target, Typed::row(&columns, row)?).await?;
+        flow = flow_after(repeated, control::statements_with(i, &repeated.body, &mut pending).await?);
     }
     i.set_found(found);
     Ok(flow.unwrap_or(Flow::Next))
