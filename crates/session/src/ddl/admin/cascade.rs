@@ -144,6 +144,23 @@ pub(crate) fn drop_with_dependents(
     closure.append_steps(binder, bound)
 }
 
+/// Drops the indexes and constraints that would go with a column, apart from the primary key.
+pub(crate) fn drop_column_members(
+    binder: &Binder<'_>,
+    column: &ObjectId,
+    cascade: bool,
+    bound: &mut BoundDdl,
+) -> Result<()> {
+    let catalog = binder.catalog;
+    let mut members = dependents::of(binder, column);
+    members.retain(|member| {
+        let (ObjectId::Index(id, name) | ObjectId::Constraint(id, name)) = member else { return false };
+        let is_key = catalog.tables().get(id).is_some_and(|table| table.primary_key.as_ref() == Some(name));
+        !is_key && dependents::is_automatic(catalog, column, member)
+    });
+    drop_with_dependents(binder, &members, cascade, bound)
+}
+
 /// Drops what belongs to a fragment and its subpartitions, but not the fragments. Other dependents are an error.
 pub(crate) fn drop_members(binder: &Binder<'_>, fragment: ObjectId, bound: &mut BoundDdl) -> Result<()> {
     // The fragment continues to exist as a table, and stays in its extension.

@@ -24,7 +24,7 @@ use atoll_sql::syntax::tree::{
 enum Pass {
     Drop,
     ChangeType,
-    /// Drops the columns that a type change may read.
+    /// Drops the columns that a type change may read. Their indexes and constraints go before that change.
     DropSource,
     AddColumn,
     SetNotNull,
@@ -42,7 +42,10 @@ impl Pass {
             later.any(|other| matches!(other, TableAction::AddColumn { .. } | TableAction::AddConstraint(_)))
         };
         match action {
-            TableAction::DropColumn { name, .. } if all.iter().any(|other| may_convert_from(other, name)) => {
+            TableAction::DropColumn { name, .. }
+                if all.iter().any(|other| may_convert_from(other, name))
+                    && !all.iter().any(|other| changes_type_of(other, name)) =>
+            {
                 Pass::DropSource
             }
             TableAction::DropColumn { name, if_exists, .. }
@@ -82,6 +85,11 @@ impl Pass {
 }
 
 /// Returns true for a type change whose USING clause may read `column`.
+fn changes_type_of(action: &TableAction, column: &str) -> bool {
+    let TableAction::AlterColumn { name, action, .. } = action else { return false };
+    name.name == column && matches!(**action, ColumnAction::SetType { .. })
+}
+
 fn may_convert_from(action: &TableAction, column: &str) -> bool {
     let TableAction::AlterColumn { action, .. } = action else { return false };
     matches!(&**action, ColumnAction::SetType { using: Some(using), .. } if using.to_string().contains(column))
@@ -122,6 +130,15 @@ pub(crate) fn alter_table(binder: &Binder<'_>, alter: &AlterTable) -> Result<Bou
         if let (Some(table), [action]) = (table, group) {
             let (binder, table) = preview.table_after(&bound, &table.name)?;
             object_names::convert_for_action(&binder, table, action, &mut bound)?;
+        }
+        if let Some(table) = table.filter(|_| pass(group[0]) == Pass::ChangeType) {
+            for action in actions.iter().copied().filter(|action| pass(action) == Pass::DropSource) {
+                if let TableAction::DropColumn { name, cascade, .. } = action
+                    && let Ok(column) = object::column(binder.catalog, table.id, name)
+                {
+                    cascade::drop_column_members(&preview.after(&bound)?, &column, *cascade, &mut bound)?;
+                }
+            }
         }
         bind_actions(&preview.after(&bound)?, &object, group, &mut bound)?;
     }
