@@ -135,8 +135,12 @@ impl Event {
 
     /// Returns the number of rows that the statement has returned or changed on the reference.
     pub fn reference_count(&self) -> Option<usize> {
-        let Outcome::Success { tag, .. } = self.reference.as_ref()? else { return None };
-        tag.rsplit(' ').next()?.parse().ok()
+        row_count(self.reference.as_ref()?)
+    }
+
+    /// The same for the subject.
+    pub fn subject_count(&self) -> Option<usize> {
+        row_count(self.subject.as_ref()?)
     }
 
     /// Returns true if the statement may write or lock rows.
@@ -309,4 +313,9 @@ mod tests {
         assert!(!history(&[("", "UPDATE 2")]).explains(&earlier));
         assert!(!history(&[]).explains(&earlier));
     }
+}
+
+fn row_count(outcome: &Outcome) -> Option<usize> {
+    let Outcome::Success { tag, .. } = outcome else { return None };
+    tag.rsplit(' ').next()?.parse().ok()
 }
