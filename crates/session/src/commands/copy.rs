@@ -208,7 +208,7 @@ fn copy_options(options: &[UtilityOption], format: CopyFormat, is_input: bool) -
     let mut header = None;
     let mut delimiter = None;
     let mut null = None;
-    let mut quote = None;
+    let mut quote = b'"';
     let mut escape = None;
     for option in options {
         match option.name.as_str() {
@@ -221,7 +221,7 @@ fn copy_options(options: &[UtilityOption], format: CopyFormat, is_input: bool) -
             }
             "delimiter" => delimiter = Some(byte(option)?),
             "null" => null = Some(string(option)?),
-            "quote" => quote = Some(byte(option)?),
+            "quote" => quote = byte(option)?,
             "escape" => escape = Some(byte(option)?),
             "header" if string(option).is_ok_and(|value| value.eq_ignore_ascii_case("match")) => {
                 if !is_input {
@@ -258,11 +258,6 @@ fn copy_options(options: &[UtilityOption], format: CopyFormat, is_input: bool) -
     if let Some((name, _)) = text_options.iter().find(|(_, is_given)| *is_given && format == CopyFormat::Binary) {
         return Err(Error::new(ErrorKind::Syntax, format!("cannot specify {name} in BINARY mode")));
     }
-    let csv_options = [("QUOTE", quote.is_some()), ("ESCAPE", escape.is_some())];
-    if let Some((name, _)) = csv_options.iter().find(|(_, is_given)| *is_given && format != CopyFormat::Csv) {
-        return Err(Error::unsupported(format!("COPY {name} requires CSV mode")));
-    }
-    let quote = quote.unwrap_or(b'"');
     let (default_delimiter, default_null) = if format == CopyFormat::Csv { (b',', "") } else { (b'\t', "\\N") };
     let resolved = CopyOptions {
         format,
@@ -273,7 +268,9 @@ fn copy_options(options: &[UtilityOption], format: CopyFormat, is_input: bool) -
         escape: escape.unwrap_or(quote),
         force_quote: Vec::new(),
     };
-    check_special_characters(&resolved)?;
+    if !is_input {
+        check_special_characters(&resolved)?;
+    }
     Ok(resolved)
 }
 

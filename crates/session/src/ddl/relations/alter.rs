@@ -84,12 +84,12 @@ impl Pass {
     }
 }
 
-/// Returns true for a type change whose USING clause may read `column`.
 fn changes_type_of(action: &TableAction, column: &str) -> bool {
     let TableAction::AlterColumn { name, action, .. } = action else { return false };
     name.name == column && matches!(**action, ColumnAction::SetType { .. })
 }
 
+/// Returns true for a type change whose USING clause may read `column`.
 fn may_convert_from(action: &TableAction, column: &str) -> bool {
     let TableAction::AlterColumn { action, .. } = action else { return false };
     matches!(&**action, ColumnAction::SetType { using: Some(using), .. } if using.to_string().contains(column))

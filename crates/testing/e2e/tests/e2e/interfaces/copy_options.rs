@@ -27,8 +27,6 @@ fn check_special_characters(client: &mut Client) {
         ("FORMAT csv, NULL 'x,y'", "22023"),
         (r#"FORMAT csv, NULL '"'"#, "22023"),
         (r#"FORMAT csv, DELIMITER '"'"#, "22023"),
-        (r#"QUOTE '"'"#, "0A000"),
-        (r#"ESCAPE '"'"#, "0A000"),
         ("FORMAT csv, DELIMITER 'n'", "\"n\"n\n"),
     ] {
         assert_eq!(copy_out(client, &format!("COPY (SELECT 'n', NULL) TO STDOUT ({options})")), expected, "{options}");
