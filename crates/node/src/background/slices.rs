@@ -2,9 +2,9 @@
 //! ingesting sorted files instead of writing its journal and memtable.
 //!
 //! Each chunk of a slice locks, reads and writes its rows as it would alone, and the slice commits atomically. Only the
-//! locks last longer. A slice therefore rolls back as soon as a transaction on any node waits for it, so that writers
-//! wait no longer than for a single chunk. Rows that are busy thus pass through the journal. `NOWAIT` and
-//! `SKIP LOCKED` do not wait, so they find the rows locked for the whole slice.
+//! locks last longer. A slice therefore rolls back as soon as a transaction on any node waits for it, unless its commit
+//! has begun. Rows that are busy thus pass through the journal. `NOWAIT` and `SKIP LOCKED` do not wait, so they find
+//! the rows locked for the whole slice.
 //!
 //! Invariant: single chunks follow every slice that was not ingested, so a copy advances even if no slice succeeds.
 

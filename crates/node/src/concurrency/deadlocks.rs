@@ -122,14 +122,17 @@ impl DeadlockDetector<'_> {
     /// Like [`Self::is_blocking`], for the transactions of all nodes that respond. It queries only the sites of `txn`.
     pub(crate) async fn is_blocking_on_any_node(&self, txn: u64) -> bool {
         let me = (self.coordinator.me(), self.active.principal_of(txn));
-        let mut graph =
-            WaitForGraph { waits: self.local_waits(), cluster_locks: self.local_cluster_locks(), site_waits: vec![] };
+        let mut graph = self.local_graph();
         self.add_remote_waits(&mut graph, None).await;
         let own_waits = graph.waits.iter().filter(|waits| waits.txn == me);
         let participants: BTreeSet<ParticipantId> = own_waits.flat_map(TxnWaits::participants).collect();
         graph.site_waits = self.waits_at_sites(participants.into_iter()).await;
         let blockers = graph.blockers();
         graph.waits.iter().any(|waits| waits.txn != me && blockers(waits.txn).contains(&me))
+    }
+
+    fn local_graph(&self) -> WaitForGraph {
+        WaitForGraph { waits: self.local_waits(), cluster_locks: self.local_cluster_locks(), site_waits: vec![] }
     }
 
     /// Returns the cluster-wide locks that this node's transactions hold and wait for.
@@ -204,8 +207,7 @@ impl DeadlockDetector<'_> {
 
     async fn is_deadlock_victim(&self, txn: u64, query_sites: bool) -> bool {
         let me = (self.coordinator.me(), self.active.principal_of(txn));
-        let mut graph =
-            WaitForGraph { waits: self.local_waits(), cluster_locks: self.local_cluster_locks(), site_waits: vec![] };
+        let mut graph = self.local_graph();
         let mut queried = BTreeSet::new();
         if query_sites {
             let own_waits = graph.waits.iter().filter(|waits| waits.txn == me);
@@ -276,8 +278,7 @@ impl DeadlockDetector<'_> {
 
     /// Returns the waits across all nodes and sites.
     pub(crate) async fn all_waits(&self) -> ClusterWaits {
-        let mut graph =
-            WaitForGraph { waits: self.local_waits(), cluster_locks: self.local_cluster_locks(), site_waits: vec![] };
+        let mut graph = self.local_graph();
         self.add_remote_waits(&mut graph, Some(&BTreeSet::new())).await;
         let blockers = graph.blockers();
         let owners: BTreeSet<LockOwner> = graph.waits.iter().flat_map(|waits| &waits.owners).copied().collect();
