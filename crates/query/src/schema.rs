@@ -6,14 +6,17 @@
 //!   system table or an input table is never a [`RelationId`].
 
 mod computed;
+mod detached;
 mod indexes;
 mod rules;
 mod tables;
 mod visibility;
 
 pub use crate::system::definitions::is_embedded;
+pub use computed::has_other_sort_keys;
 pub(crate) use computed::is_searchable;
-pub use computed::{derive_terms, has_other_sort_keys};
+pub(crate) use detached::bind_index;
+pub use detached::is_derivable;
 pub(crate) use indexes::has_stored_order;
 pub use rules::applicable_policies;
 pub(crate) use rules::{transition_table, triggers_read_version};

@@ -65,7 +65,7 @@ pub(crate) fn embedded_engine(
     participant: ParticipantId,
     column_cache: u64,
 ) -> Result<Arc<EmbeddedEngine>, Error> {
-    EmbeddedEngine::deriving_terms(store.clone(), participant, column_cache, Some(atoll_query::schema::derive_terms))
+    EmbeddedEngine::deriving(store.clone(), participant, column_cache, atoll_query::row::bind_derivation)
 }
 
 pub(crate) fn store_options(config: &ServeConfig) -> StoreOptions {

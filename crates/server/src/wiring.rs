@@ -131,6 +131,10 @@ impl RunningServer {
 struct StandaloneEnvironment(Arc<EmbeddedEngine>, Arc<Replicator>, u64);
 
 impl Environment for StandaloneEnvironment {
+    fn derivations(&self) -> atoll_model::derived_values::BindDerivation {
+        atoll_query::row::bind_derivation
+    }
+
     fn open(&self, site: &SiteDefinition, incarnation: u32) -> atoll_model::Result<Arc<dyn Site>> {
         if site.engine == SiteEngine::Mysql {
             // MySQL shows the connections of the previous run only by their marker. A copy of the directory has its own.

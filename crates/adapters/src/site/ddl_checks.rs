@@ -4,7 +4,7 @@
 //! replica's key and column types never change.
 
 use super::name::SiteName;
-use atoll_model::{Error, ErrorKind, FragmentId, Index, IndexId, Result, Table};
+use atoll_model::{Error, ErrorKind, FragmentId, Index, IndexId, Result, Table, derived_values};
 
 /// Checks that a schema change does not require altering the adopted table `relation`.
 pub(super) fn check_adopted_unchanged(relation: &str, before: Option<&Table>, table: &Table) -> Result<()> {
@@ -36,8 +36,14 @@ fn unsupported_on_adopted(operation: &str, relation: &str, table: &Table) -> Err
         .detail(format!("One of its fragments is the adopted table {relation}."))
 }
 
-/// Checks that no remaining column changes its type.
-pub(super) fn check_types_unchanged(before: &Table, table: &Table) -> Result<()> {
+/// Checks that no remaining column changes its type, and that no new one needs values that only an embedded site can
+/// derive.
+pub(super) fn check_columns(before: &Table, table: &Table) -> Result<()> {
+    if derived_values::adds_derived_columns(before, table) {
+        let message =
+            format!("computing the values of an index of table \"{}\" at a site is not supported", table.name);
+        return Err(Error::unsupported(message));
+    }
     let changed = table.columns.iter().find(|c| before.columns.iter().any(|old| old.id == c.id && old.ty != c.ty));
     let Some(column) = changed else { return Ok(()) };
     Err(Error::unsupported(format!("changing the type of column \"{}\" at a site is not supported", column.name)))

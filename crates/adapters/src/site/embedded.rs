@@ -35,7 +35,7 @@ use self::vectors::GraphSearch;
 use self::views::{EmbeddedView, EmbeddedViewRegistry};
 use super::build_time::BuildTime;
 use atoll_macros::dyn_async;
-use atoll_model::derived_terms::DeriveTerms;
+use atoll_model::derived_values::{self, BindDerivation};
 use atoll_model::vector_search::GraphStatus;
 use atoll_model::{
     ColumnId, ColumnMask, CommitTime, Error, ErrorKind, FragmentId, IndexId, Result, Row, SiteEngine, SiteId, Table,
@@ -105,19 +105,18 @@ impl EmbeddedEngine {
     /// # Errors
     /// Any I/O error from the store.
     pub fn new(store: Arc<Store>, participant: ParticipantId, column_cache: u64) -> Result<Arc<Self>> {
-        Self::deriving_terms(store, participant, column_cache, None)
+        Self::deriving(store, participant, column_cache, derived_values::unavailable)
     }
 
-    /// Like [`EmbeddedEngine::new`], with the function that the [inverted indexes](atoll_model::derived_terms) of SQL
-    /// tables need.
+    /// Like [`EmbeddedEngine::new`], with the function that [derives](derived_values) the hidden values of indexes.
     ///
     /// # Errors
     /// As `new`.
-    pub fn deriving_terms(
+    pub fn deriving(
         store: Arc<Store>,
         participant: ParticipantId,
         column_cache: u64,
-        derive_terms: Option<DeriveTerms>,
+        bind_derivation: BindDerivation,
     ) -> Result<Arc<Self>> {
         store.use_local_clock(participant == STANDALONE);
         if participant == STANDALONE {
@@ -133,7 +132,7 @@ impl EmbeddedEngine {
             meta,
             segments,
             vectors,
-            derive_terms,
+            bind_derivation,
             spaces: RwLock::default(),
             codecs: RwLock::default(),
         });

@@ -9,6 +9,7 @@ use super::write_metrics::WriteMetrics;
 use crate::cluster::minority::MinorityState;
 use crate::cluster::term::Links;
 use atoll_macros::dyn_async;
+use atoll_model::derived_values::{self, BindDerivation};
 use atoll_model::vector_search::GraphStatus;
 use atoll_model::{
     Catalog, CatalogCommand, ClusterId, Error, ErrorKind, FragmentId, NewFragmentation, NewTable, NodeId, ReadBalance,
@@ -57,6 +58,11 @@ pub trait Environment: Send + Sync {
     /// `NotSupported` outside a cluster.
     fn execute_query(&self, _branch: Arc<dyn Branch>, _query: SiteQuery) -> Result<BatchStream> {
         Err(Error::unsupported("query pushdown is not supported by this site"))
+    }
+
+    /// Returns the function that [derives](derived_values) the hidden values of indexes.
+    fn derivations(&self) -> BindDerivation {
+        derived_values::unavailable
     }
 
     /// Returns the runtime for a replica group's driver, if it is not the one that opens the node. The driver of a
@@ -224,6 +230,11 @@ impl Sites {
             }
         }))
         .await;
+    }
+
+    /// See [`Environment::derivations`].
+    pub(crate) fn derivations(&self) -> BindDerivation {
+        self.environment.derivations()
     }
 
     /// Returns the nodes of the cluster.

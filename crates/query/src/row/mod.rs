@@ -72,6 +72,7 @@ pub use scalar::{ScalarEvaluator, evaluate_scalar, inline_scalar};
 pub use state::context::RunContext;
 pub use state::nesting::Nesting;
 pub use state::tracking::{RowTracker, RowTrackers};
+pub use tables::derivation::bind_derivation;
 pub use triggers::{BUILT_IN_TRIGGER_FUNCTIONS, TriggeredCopy, fire_deferred_triggers, fire_truncate_triggers};
 
 use arrow::datatypes::Schema;

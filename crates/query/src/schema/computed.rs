@@ -4,18 +4,17 @@
 
 use crate::system::definitions::is_embedded;
 use atoll_model::{
-    Catalog, ColumnId, Deferral, Error, HiddenValue, Index, IndexKey, KeyEncoding, KeySource, Result, SORT_KEY_VERSION,
-    Table, Value, derived_terms,
+    Catalog, ColumnId, Deferral, HiddenValue, Index, IndexKey, KeyEncoding, KeySource, Result, SORT_KEY_VERSION, Table,
 };
 use atoll_sql::algebra::{self, ColumnDefault, Computed, ComputedIndex, ComputedKey, KeySearch};
 use atoll_sql::bind::{Context, RowUsage, row_expression};
-use atoll_sql::functions::index_terms::{self, TermKind};
+use atoll_sql::functions::index_terms::TermKind;
 use atoll_sql::syntax::tree::{Expr, ExprKind};
 use atoll_sql::syntax::{build, parse_expression};
 use atoll_sql::types::Type;
 use std::sync::Arc;
 
-use crate::{datums, user_types};
+use crate::datums;
 
 /// A table whose expressions are being bound.
 pub(super) struct ComputedBinder<'a> {
@@ -59,7 +58,7 @@ impl ComputedBinder<'_> {
         row_expression(self.context, &self.row, syntax, usage).map(|(expr, _)| expr)
     }
 
-    fn index(&self, index: &Index) -> Result<ComputedIndex> {
+    pub(super) fn index(&self, index: &Index) -> Result<ComputedIndex> {
         let definition = index.declared();
         let predicate = definition.predicate.as_deref().map(parse_expression).transpose()?;
         let keys = definition.keys.iter().enumerate().map(|(nth, key)| self.key(index, nth, key));
@@ -123,33 +122,17 @@ impl ComputedBinder<'_> {
 
 /// Returns true if the hidden columns of an index were computed from ICU sort keys of another version.
 pub fn has_other_sort_keys(index: &Index, computed: &Computed) -> bool {
+    index.sort_key_version != SORT_KEY_VERSION && computed.index(&index.name).is_some_and(uses_sort_keys)
+}
+
+/// Returns true if the hidden values of an index depend on the sort keys of ICU.
+pub(super) fn uses_sort_keys(index: &ComputedIndex) -> bool {
     let mut is_sort_key = |expr: &algebra::Expr| {
         matches!(&expr.kind, algebra::ExprKind::Call(call)
             if matches!(call.function.implementation, "collation_key" | "field_collation_key"))
     };
-    index.sort_key_version != SORT_KEY_VERSION
-        && computed.index(&index.name).is_some_and(|bound| {
-            let keys = bound.keys.iter().map(|key| key.collation_key.as_ref().unwrap_or(&key.expr));
-            keys.chain(&bound.predicate).any(|expr| expr.any(&mut is_sort_key))
-        })
-}
-
-/// Computes the terms of a stored row for its site, with the same result as a statement that writes the row.
-///
-/// # Errors
-/// XX000 if the index has no [inputs](derived_terms::inputs).
-pub fn derive_terms(table: &Table, index: &Index, row: &[Value]) -> Result<Value> {
-    let positions = derived_terms::inputs(table, index)
-        .ok_or_else(|| Error::internal(format!("the terms of index \"{}\" depend on the catalog", index.name)))?;
-    let mut kinds = Vec::with_capacity(positions.len());
-    let mut values = Vec::with_capacity(positions.len());
-    for (key, position) in index.declared().keys.iter().zip(positions) {
-        let column = &table.columns[position];
-        let ty = user_types::built_in_column_type(column)?;
-        kinds.push(term_kind(key, &ty));
-        values.push(datums::from_column(row[position].clone(), column, &ty)?);
-    }
-    index_terms::pack(&kinds, &values)
+    let keys = index.keys.iter().map(|key| key.collation_key.as_ref().unwrap_or(&key.expr));
+    keys.chain(&index.predicate).any(|expr| expr.any(&mut is_sort_key))
 }
 
 /// Returns the terms of a key in an index that has terms.

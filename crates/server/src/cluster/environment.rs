@@ -73,6 +73,10 @@ impl ClusterEnvironment {
 }
 
 impl Environment for ClusterEnvironment {
+    fn derivations(&self) -> atoll_model::derived_values::BindDerivation {
+        atoll_query::row::bind_derivation
+    }
+
     fn open(&self, site: &Definition, incarnation: u32) -> Result<Arc<dyn Site>> {
         let TermLinks { terms, epoch, .. } = &*self.links;
         match (site.engine, site.node()) {

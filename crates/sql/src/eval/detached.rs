@@ -60,6 +60,19 @@ pub fn evaluate_rows(
     Ok(results)
 }
 
+/// Like [`evaluate_rows`], for one row.
+///
+/// # Errors
+/// Those of the expression.
+pub fn evaluate_row(expr: &Expr, row: &[Datum], environment: &dyn Environment) -> Result<Datum> {
+    let mut backend = Detached;
+    let mut m = Machine::new(row.len(), &[], &mut backend, environment);
+    for (column, value) in (0..).zip(row) {
+        m.set(ColumnId(column), value.clone());
+    }
+    scalar::evaluate(&mut m, expr)
+}
+
 /// The backend of relations that read no table and call no session function.
 #[derive(Debug)]
 pub struct Detached;

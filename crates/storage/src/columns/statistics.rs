@@ -7,7 +7,7 @@ use super::corrupt;
 use crate::kv::View;
 use crate::rows::large::{SplitRow, whole_size};
 use crate::rows::{Cell, RowReader, TableCodec};
-use atoll_model::{ColumnId, Error, Result, Row};
+use atoll_model::{ColumnId, ColumnMask, Error, Result, Row};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use xxhash_rust::xxh3::xxh3_64;
@@ -109,7 +109,7 @@ impl Statistics {
     /// # Errors
     /// Returns `DataCorrupted` if a row does not match the table.
     pub fn sample(&self, codec: &TableCodec) -> Result<Vec<Row>> {
-        self.sample.values().map(|payload| codec.decode(payload)).collect()
+        self.sample.values().map(|payload| codec.decode_stored(payload, ColumnMask::ALL)).collect()
     }
 
     /// Returns the largest number of slots in a row.

@@ -37,6 +37,10 @@ impl Lookups {
         Lookups { view, prefix_len, previous: Vec::new(), is_descending: false, streak: 0, min_streak, scan: None }
     }
 
+    pub(crate) fn view(&self) -> &View {
+        &self.view
+    }
+
     /// Returns true if the next key is probably found by a step of a scan.
     pub(crate) fn is_scanning(&self) -> bool {
         self.scan.is_some()

@@ -12,12 +12,13 @@
 //!
 //! Invariant: a transaction that writes an entry holds the exclusive lock on the entry's unique values.
 
+use super::derived::{DerivedColumn, DerivedIndex};
 use super::key::{PRESENT, describe, key_prefix, write_escaped};
 use super::key_type::{KeyType, byte_range, extend_prefix};
 use super::row::{RowReader, corrupt, encode_row};
-use atoll_model::derived_terms::{self, DeriveTerms};
+use atoll_model::derived_values::{self, BindDerivation};
 use atoll_model::{
-    ColumnId, ColumnMask, Error, ErrorKind, HiddenValue, Index, Result, Row, SqlType, Table, Value, packed,
+    ColumnId, ColumnMask, Error, ErrorKind, HiddenValue, Index, Result, Row, SqlType, Table, Value, invariant, packed,
 };
 use fjall::Slice;
 use std::ops::Bound;
@@ -41,7 +42,7 @@ pub struct TableCodec {
     pub(super) large: Vec<usize>,
     /// Those of them at which a write creates one.
     pub(super) separable: Vec<usize>,
-    pub(super) derive_terms: Option<DeriveTerms>,
+    pub(super) derived: Vec<DerivedColumn>,
 }
 
 pub(crate) struct IndexCodec {
@@ -53,8 +54,8 @@ pub(crate) struct IndexCodec {
     is_inverted: bool,
     /// The position of the packed terms.
     pub(super) terms: Option<usize>,
-    /// The positions from which the terms can be [derived](derived_terms), if any.
-    pub(super) term_inputs: Vec<usize>,
+    /// Present if the hidden values can be [derived](derived_values).
+    pub(super) derived: Option<DerivedIndex>,
     pub(crate) columns: Vec<(usize, KeyType)>,
     /// The definition, if rows can be [pending](Index::is_pending).
     pub(super) invalid: Option<Index>,
@@ -92,11 +93,19 @@ pub(crate) struct IndexEntry {
 }
 
 impl TableCodec {
+    /// Like [`TableCodec::deriving`], but fails for a row whose hidden values must be derived.
+    ///
+    /// # Errors
+    /// As `deriving`.
+    pub fn new(table: Arc<Table>) -> Result<Self> {
+        Self::deriving(table, derived_values::unavailable)
+    }
+
     /// Computes the layout of `table`.
     ///
     /// # Errors
     /// Returns `Internal` if the key or an index refers to a column that does not exist.
-    pub fn new(table: Arc<Table>) -> Result<Self> {
+    pub fn deriving(table: Arc<Table>, bind: BindDerivation) -> Result<Self> {
         let column = |id: &ColumnId| -> Result<(usize, KeyType)> {
             let position = table
                 .position(*id)
@@ -113,7 +122,7 @@ impl TableCodec {
                 is_partial: index.hidden_column(HiddenValue::Member).is_some(),
                 is_inverted: only_terms.is_some(),
                 terms: terms.and_then(|id| table.position(id)),
-                term_inputs: derived_terms::inputs(&table, index).unwrap_or_default(),
+                derived: None,
                 invalid: (index.invalid && index.removals.is_none()).then(|| index.clone()),
                 removals: index.removals.map(|id| id.0),
                 covered: table.payload_positions(index),
@@ -138,15 +147,17 @@ impl TableCodec {
             })
         };
         let indexes = table.indexes.iter().filter(|own| own.is_maintained()).map(entries).collect::<Result<_>>()?;
-        Ok(TableCodec {
+        let mut codec = TableCodec {
             slots: table.columns.iter().map(|c| (c.id.0, c.ty.clone())).collect(),
             key: table.key.iter().map(column).collect::<Result<_>>()?,
             indexes,
             large: (0..table.columns.len()).filter(|position| table.columns[*position].ty.may_be_large()).collect(),
             separable: table.separable_positions(),
-            derive_terms: None,
+            derived: Vec::new(),
             table,
-        })
+        };
+        codec.bind_derivations(bind);
+        Ok(codec)
     }
 
     /// Returns the table definition that the layout was computed from.
@@ -220,6 +231,19 @@ impl TableCodec {
 
     /// Like [`TableCodec::decode`], with NULL at the positions outside `projection`.
     pub(super) fn decode_columns(&self, payload: &[u8], projection: ColumnMask) -> Result<Row> {
+        let mut row = self.decode_stored(payload, projection)?;
+        self.complete(&mut row, |position| position, |position| self.inline_column(payload, position))?;
+        Ok(row)
+    }
+
+    /// Decodes one column of a row that has all its values.
+    pub(super) fn inline_column(&self, payload: &[u8], position: usize) -> Result<Value> {
+        let (slot, ty) = &self.slots[position];
+        RowReader::new(payload)?.value(*slot, ty, &self.table.columns[position].missing)
+    }
+
+    /// Like [`TableCodec::decode_columns`], but leaves the markers of [derived](super::derived) values.
+    pub(crate) fn decode_stored(&self, payload: &[u8], projection: ColumnMask) -> Result<Row> {
         let decode = || -> Result<Row> {
             let reader = RowReader::new(payload)?;
             let mut row = Vec::with_capacity(self.slots.len());
@@ -271,6 +295,7 @@ impl TableCodec {
         self.check_column_count(row)?;
         let values = || index.columns.iter().map(|(position, _)| &row[*position]);
         let is_pending = self.is_pending(index, row);
+        invariant!(!index.has_marker(row), "index \"{}\" has no entry for a marker", index.name);
         let in_btree = match values().next() {
             _ if is_pending || index.is_inverted => None,
             Some(first) if !(index.is_partial && first.is_null()) => {
@@ -288,7 +313,7 @@ impl TableCodec {
         };
         let mut of_terms = Vec::new();
         if index.terms.is_some() && !is_pending {
-            let terms = self.terms_of(index, row)?;
+            let terms = index.terms_of(row)?;
             let row_key = &row_key[key_prefix(fragment, 0).len()..];
             for term in packed::items(&terms) {
                 let mut key = index.term_prefix(fragment);
@@ -345,7 +370,7 @@ impl TableCodec {
         payload: &[u8],
     ) -> Result<Vec<u8>> {
         if !index.covered.is_empty() {
-            let values = self.decode(payload)?;
+            let values = self.decode_stored(payload, ColumnMask::ALL)?;
             self.check_covered_key(payload, &values)?;
             return self.key_of(fragment, &values);
         }

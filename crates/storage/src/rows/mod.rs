@@ -11,6 +11,7 @@ mod codec;
 mod collated;
 mod column;
 mod context;
+mod derived;
 mod entry;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;

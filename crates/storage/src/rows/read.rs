@@ -103,6 +103,15 @@ pub struct RowBatches {
     entries: Option<(EntryDecoder, Vec<SqlType>)>,
     /// Present if a requested column can have large values.
     values: Option<LargeValues>,
+    /// Present if a requested column is [derived](super::derived).
+    deriving: Option<WholeRows>,
+}
+
+/// What a scan needs to decode whole rows, and to select its columns from them.
+struct WholeRows {
+    view: View,
+    positions: Vec<usize>,
+    types: Vec<SqlType>,
 }
 
 /// Lists of rows decoded from stored rows. They have the sizes and values of [`RowBatches`].
@@ -187,6 +196,9 @@ impl TableCodec {
         let column = self.table.columns.get(position).ok_or_else(|| {
             Error::internal(format!("table {} has no column at position {position}", self.table.name))
         })?;
+        if self.is_derived(position) {
+            return self.decode_in(view, payload, ColumnMask::NONE).map(|mut row| row.swap_remove(position));
+        }
         let read = || {
             let mut inline = payload;
             if let Some(row) = SplitRow::of(payload)? {
@@ -217,7 +229,18 @@ impl TableCodec {
     }
 
     fn large_values(&self, view: &View, columns: &[usize]) -> Option<LargeValues> {
-        self.large.iter().any(|position| columns.contains(position)).then(|| LargeValues::new(view))
+        let has_large = self.large.iter().any(|position| columns.contains(position));
+        // The inputs of a derived column can be large too.
+        (has_large || self.derives_any(columns)).then(|| LargeValues::new(view))
+    }
+
+    fn batches(&self, view: &View, source: StoredRows, builder: BatchBuilder, columns: &[usize]) -> RowBatches {
+        let deriving = self.derives_any(columns).then(|| WholeRows {
+            view: view.clone(),
+            positions: columns.to_vec(),
+            types: columns.iter().map(|position| self.slots[*position].1.clone()).collect(),
+        });
+        RowBatches { source, builder, entries: None, values: self.large_values(view, columns), deriving }
     }
 
     /// Scans rows in the transaction's current view and returns them as batches.
@@ -234,8 +257,7 @@ impl TableCodec {
     /// As [`TableCodec::scan`].
     pub fn scan_view(self: &Arc<Self>, view: &View, fragment: u32, plan: &ScanPlan) -> Result<RowBatches> {
         let builder = BatchBuilder::new(self, &plan.columns, plan.max_batch_rows())?;
-        let values = self.large_values(view, &plan.columns);
-        Ok(RowBatches { source: self.stored_rows(view, fragment, plan, false)?, builder, entries: None, values })
+        Ok(self.batches(view, self.stored_rows(view, fragment, plan, false)?, builder, &plan.columns))
     }
 
     /// Like [`TableCodec::scan_view`], but looks up no rows if the keys of the index have all the columns.
@@ -382,8 +404,7 @@ impl TableCodec {
     ) -> Result<RowBatches> {
         let builder = BatchBuilder::new(self, columns, batch_size)?;
         let scan = Some(Entries::Bytewise(view.scan_span(span)));
-        let values = self.large_values(view, columns);
-        Ok(RowBatches { source: StoredRows::new(self, fragment, scan, usize::MAX), builder, entries: None, values })
+        Ok(self.batches(view, StoredRows::new(self, fragment, scan, usize::MAX), builder, columns))
     }
 }
 
@@ -448,6 +469,9 @@ impl StoredRows {
         let row_key = codec.row_key_of_entry(&codec.indexes[*index], self.fragment, key, payload)?;
         let row = rows.get(row_key)?.ok_or_else(|| corrupt("index entry without row"))?;
         let value = |position: &usize| {
+            if codec.is_derived(*position) {
+                return codec.read_column(rows.view(), row.payload(), *position);
+            }
             let column = &codec.table.columns[*position];
             let reader = RowReader::new(inline_part(row.payload(), column.id.0)?)?;
             reader.value(column.id.0, &column.ty, &missing_value(column)?)
@@ -554,6 +578,11 @@ impl RowBatches {
             count_row(&row);
             if self.builder.is_count_only() {
                 self.builder.count();
+            } else if let Some(WholeRows { view, positions, types }) = &self.deriving {
+                let needed = ColumnMask::of(positions.iter().copied());
+                let whole = self.source.codec.decode_in(view, row.payload(), needed)?;
+                let values: Row = positions.iter().map(|position| whole[*position].clone()).collect();
+                self.builder.push_values(types, &values)?;
             } else if let Some(split) = SplitRow::of(row.payload())? {
                 self.push_split(split, row.payload())?;
             } else {
@@ -652,6 +681,8 @@ impl DecodedRows {
             check_not_null(column, &value)?;
             row.push(value);
         }
+        let codec = &self.source.codec;
+        codec.complete(&mut row, |place| self.columns[place].0, |input| codec.inline_column(payload, input))?;
         Ok(row)
     }
 
@@ -669,6 +700,10 @@ impl DecodedRows {
             let value = large.map_or_else(|| reader.value(column.id.0, &column.ty, missing), Ok)?;
             check_not_null(column, &value)?;
             row.push(value);
+        }
+        if let Some(values) = &mut self.values {
+            let read = |input| codec.split_column(values, split, input);
+            codec.complete(&mut row, |place| self.columns[place].0, read)?;
         }
         Ok(row)
     }

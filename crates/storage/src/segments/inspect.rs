@@ -92,7 +92,9 @@ pub(super) fn summary(
 
 /// See [`Segments::verify`](super::Segments::verify).
 pub(super) fn verify(directory: &Directory, replica: &Replica, view: &View) -> Result<usize> {
-    let reader = BlockReader::new(&replica.codec, &replica.all_columns(), &[])?;
+    let mut columns = replica.all_columns();
+    columns.retain(|position| !replica.codec.is_derived(*position));
+    let reader = BlockReader::new(&replica.codec, &columns, &[])?;
     let mut discarded = 0;
     for segment in directory.pieces(replica.key(), &replica.span()).into_iter().filter_map(|piece| piece.segment) {
         if let Err(error) = verify_segment(directory, replica, view, &reader, &segment) {

@@ -124,7 +124,10 @@ impl MergedScan {
             return Ok(());
         };
         let blocks = segment.blocks_within(&span);
-        if blocks.is_empty() || self.view.complete_through() < segment.descriptor.built_at {
+        if blocks.is_empty()
+            || self.view.complete_through() < segment.descriptor.built_at
+            || self.replica.codec.derives_any(self.input_columns())
+        {
             self.add_rows(span, false);
             return Ok(());
         }

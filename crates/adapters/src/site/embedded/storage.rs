@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use atoll_model::derived_terms::DeriveTerms;
+use atoll_model::derived_values::BindDerivation;
 use atoll_model::{Error, ErrorKind, FragmentId, RelationId, Result, SiteId, Table};
 use atoll_ports::site::FragmentStatistics;
 use atoll_storage::rows::TableCodec;
@@ -23,7 +23,7 @@ pub(super) struct SiteStorage {
     pub meta: Arc<Space>,
     pub segments: Segments,
     pub vectors: VectorIndexes,
-    pub derive_terms: Option<DeriveTerms>,
+    pub bind_derivation: BindDerivation,
     pub spaces: RwLock<BTreeMap<SiteId, Arc<Space>>>,
     /// The codec of the latest version seen of each table. There is one entry for each table, so the catalog bounds the
     /// size.
@@ -53,7 +53,7 @@ impl SiteStorage {
         {
             return Ok(codec.clone());
         }
-        let codec = Arc::new(TableCodec::new(table.clone())?.deriving_terms(self.derive_terms));
+        let codec = Arc::new(TableCodec::deriving(table.clone(), self.bind_derivation)?);
         self.codecs.write().insert(table.id, codec.clone());
         Ok(codec)
     }

@@ -229,7 +229,7 @@ async fn check_empty(inner: &BranchInner, conn: &SiteConnection, layout: &Layout
 /// Alters the table to match the definition. Nothing that the old definition needs is dropped before the commit.
 async fn alter(inner: &BranchInner, conn: &SiteConnection, layout: &Layout, before: &Table) -> Result<()> {
     let table = &layout.table;
-    ddl_checks::check_types_unchanged(before, table)?;
+    ddl_checks::check_columns(before, table)?;
     ddl_checks::check_key_unchanged(before, table)?;
     let added: Vec<usize> =
         (0..table.columns.len()).filter(|position| before.position(table.columns[*position].id).is_none()).collect();

@@ -162,7 +162,7 @@ fn create_index_command(layout: &Layout, index: &Index, concurrently: bool) -> R
 /// Returns the commands that change the table from the definition `before` to the current one.
 fn alter_commands(layout: &Layout, before: &Table) -> Result<Vec<String>> {
     let table = &layout.table;
-    ddl_checks::check_types_unchanged(before, table)?;
+    ddl_checks::check_columns(before, table)?;
     let mut commands = vec![];
     let relation = &layout.relation;
     for index in before.indexes.iter().filter(|i| table.index(i.id).is_none()) {

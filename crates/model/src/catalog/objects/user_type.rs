@@ -2,7 +2,7 @@
 //!
 //! Invariant: sites store a column by its [`Column::ty`](crate::Column::ty) alone. A declared type only says how the
 //! SQL layer reads those values, so no change of a type rewrites a row. Sites need it only to
-//! [derive terms](crate::derived_terms), and only if it is built in.
+//! [derive values](crate::derived_values), and only if it is built in.
 
 use crate::{PersistentMap, RelationId, RelationName};
 use serde::{Deserialize, Serialize};

@@ -7,7 +7,7 @@ use crate::catalog::objects::stored_settings::setting_format;
 use crate::catalog::objects::tag::words;
 use crate::{
     CLUSTER_SETTINGS_FORMAT, Catalog, CollationRef, Collations, Column, EXACT_TYPES_FORMAT, Fragmentation, Generated,
-    Index, RelationId, Replication, SiteId, Table, Tag, TypeKind, TypeRef, Value, derived_terms,
+    Index, RelationId, Replication, SiteId, Table, Tag, TypeKind, TypeRef, Value, derived_values,
 };
 use std::collections::BTreeSet;
 
@@ -148,7 +148,7 @@ fn table_format(catalog: &Catalog, table: &Table) -> u32 {
         (13, allocation.is_some_and(|allocation| allocation.region.is_some() || !allocation.survive.is_zone())),
         (13, table.shadows.is_some() || table.numbered_like.is_some()),
         (13, table.indexes.iter().any(|index| index.removals.is_some())),
-        (13, table.indexes.iter().any(|index| derived_terms::marks_earlier_rows(table, index))),
+        (13, table.indexes.iter().any(|index| derived_values::marks_earlier_rows(table, index))),
         (12, table.indexes.iter().any(Index::needs_format_12) || !table.global_indexes.is_empty()),
         (12, table.columns.iter().any(|column| column.missing.has_infinite_interval())),
         (12, table.fragments.iter().any(|fragment| fragment.bounds.any_value(Value::has_infinite_interval))),

@@ -17,7 +17,7 @@ use crate::transaction::truncation::has_only_truncated;
 use crate::transaction::write::repartition::{concurrent_requests, replicas_of};
 use atoll_model::{
     Catalog, CatalogCommand, EntryTable, Error, ErrorKind, Fragment, FragmentBounds, FragmentId, HiddenValue, Index,
-    IndexId, Result, RowPlacement, SiteEngine, SiteId, Table, Value, derived_terms,
+    IndexId, Result, RowPlacement, SiteEngine, SiteId, Table, Value, derived_values,
 };
 use atoll_ports::cluster::{Release, SiteInfo as _};
 use atoll_ports::join::join_all;
@@ -209,7 +209,7 @@ impl StorageChange<'_> {
                 let has_tree = index.is_btree() || index.collated.is_some();
                 match old.index(index.id) {
                     // Other terms of a new index are indexed when they are written.
-                    None => has_tree || derived_terms::marks_earlier_rows(table, index),
+                    None => has_tree || derived_values::marks_earlier_rows(table, index),
                     Some(old) => {
                         follows && old.invalid && (has_tree || index.hidden_column(HiddenValue::Terms).is_some())
                     }

@@ -17,6 +17,7 @@ mod copies;
 mod entries;
 pub(super) mod event_buffer;
 mod in_phase;
+mod markers;
 mod parents;
 pub(super) mod repartition;
 mod replay;
@@ -124,6 +125,7 @@ impl Writer<'_> {
         let is_statement = is_visible && !matches!(self.mode, WriteMode::Replay(_));
         let entering = if is_statement { Changes::Rows(&changes) } else { Changes::Physical };
         let table = &self.entrance.enter(table, entering).await?;
+        markers::replace(table, &mut changes, &self.node.sites)?;
         if let WriteMode::Replay(origin) = self.mode {
             let origin = origin.and_then(|fragment| table.fragment_position(fragment));
             return Box::pin(self.replay(table, changes, origin)).await;

@@ -8,16 +8,15 @@ use crate::partition_keys::PartitionKeys;
 use crate::row::bound::plan::RowPlan;
 use crate::row::state::context::RunContext;
 use crate::row::state::environment::StatementEnvironment;
-use crate::row::tables::index_keys::{columns_of, read_columns, sort_key};
+use crate::row::tables::index_keys::{columns_of, hidden_value, read_columns};
 use crate::schema::{DEFINITION_SETTINGS, has_other_sort_keys};
 use atoll_model::datetime::XmlInput;
-use atoll_model::{Error, ErrorKind, HiddenValue, Index, KeySource, Result, Row, Table, Value, packed, text};
+use atoll_model::{Error, ErrorKind, Index, KeySource, Result, Row, Table, Value, text};
 use atoll_ports::cluster::{RowRules, WriteMode};
 use atoll_ports::site::RowChange;
 use atoll_ports::work;
 use atoll_sql::algebra::{self, ColumnId, ComputedIndex};
 use atoll_sql::eval::Evaluator;
-use atoll_sql::functions::index_terms;
 use atoll_sql::types::{Datum, interval_bounds};
 use futures::future::BoxFuture;
 use std::collections::BTreeSet;
@@ -148,7 +147,8 @@ impl<'a> Computer<'a> {
         error.detail(format!("Key ({})=({}) already exists.", names.join(", "), values.join(", ")))
     }
 
-    fn violating_row<'r>(&self, error: &Error, rows: &'r [Row]) -> Option<(&'a Index, &'r Row)> {
+    /// Returns the index that a unique violation names, and the last of the rows that has its key.
+    pub(crate) fn violating_row<'r>(&self, error: &Error, rows: &'r [Row]) -> Option<(&'a Index, &'r Row)> {
         let table = self.table;
         let index = table.indexes.iter().find(|index| error.constraint_name() == Some(&index.name))?;
         let is_named = |row: &&Row| {
@@ -273,26 +273,6 @@ fn check_period(table: &Table, index: &Index, last_key: Option<&Datum>) -> Resul
     let column = position.map_or("", |position| table.columns[position].name.as_str());
     let message = format!("empty WITHOUT OVERLAPS value found in column \"{column}\" in relation \"{}\"", table.name);
     Err(Error::new(ErrorKind::CheckViolation, message))
-}
-
-fn hidden_value(index: &Index, bound: &ComputedIndex, content: HiddenValue, keys: &[Datum]) -> Result<Value> {
-    let definition = index.declared();
-    Ok(match content {
-        HiddenValue::Member => Value::Bool(true),
-        HiddenValue::SortKey(nth) if definition.nulls_not_distinct || !keys[nth].is_null() => sort_key(&keys[nth])?,
-        HiddenValue::SortKey(_) | HiddenValue::Guard | HiddenValue::Pending => Value::Null,
-        HiddenValue::Vector if keys[0].is_null() => Value::Null,
-        HiddenValue::Vector => {
-            let mut bytes = Vec::new();
-            keys[0].encode(&mut bytes);
-            Value::Bytea(bytes)
-        }
-        HiddenValue::Terms => index_terms::pack(&bound.term_kinds(), keys)?,
-        HiddenValue::Intervals(nth) => {
-            Some(interval_bounds(&keys[nth])?).filter(|bounds| !bounds.is_empty()).map_or(Value::Null, packed::pack)
-        }
-        HiddenValue::End(nth) => interval_bounds(&keys[nth])?.pop().map_or(Value::Null, Value::Bytea),
-    })
 }
 
 /// Returns true for a floating-point zero, or an array with one.

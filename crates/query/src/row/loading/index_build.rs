@@ -12,7 +12,7 @@ use crate::row::state::context::RunContext;
 use crate::rows;
 use crate::schema::is_embedded;
 use arrow::array::{Array as _, RecordBatch};
-use atoll_model::{ColumnMask, HiddenValue, Index, Result, Row, SqlType, Table, Value, derived_terms, probes};
+use atoll_model::{ColumnMask, Error, HiddenValue, Index, Result, Row, SqlType, Table, Value, derived_values, probes};
 use atoll_ports::cluster::{FragmentRef, TableLock, WriteMode};
 use atoll_ports::join::join_all;
 use atoll_ports::progress::Progress;
@@ -125,6 +125,32 @@ impl<'a> IndexBuild<'a> {
         let count = rows.len() as u64;
         let keys = self.keys(&self.outdated(rows).await?);
         Ok((last, count, self.update_rows(position, keys, LockWait::SkipLocked).await?))
+    }
+
+    /// Replaces the hidden columns in the detail of a unique violation that a site has reported. That takes a search
+    /// for a row with their values.
+    ///
+    /// # Errors
+    /// Those of a scan.
+    pub async fn with_declared_key(&self, error: Error) -> Result<Error> {
+        let computer = Computer::new(&self.plan, &self.cx, self.table)?;
+        let mut columns = computer.inputs(self.index)?;
+        columns.extend(self.index.columns.iter().filter_map(|id| self.table.position(*id)));
+        columns.sort_unstable();
+        columns.dedup();
+        for position in 0..self.table.fragments.len() {
+            let mut batches = self.cx.txn.scan(&self.fragment(position), request(columns.clone()))?.1;
+            while let Some(batch) = batches.try_next().await? {
+                let rows = self.rows_of(&batch, &columns)?;
+                if computer.violating_row(&error, &rows).is_some() {
+                    let error = computer.with_declared_key(error, &rows).await;
+                    return Ok(error.while_building_index(&self.index.name, self.table.name.as_str()));
+                }
+                self.cx.interrupt.check()?;
+                tokio::task::yield_now().await;
+            }
+        }
+        Ok(error)
     }
 
     /// Returns true if the index has a predicate, and no entry for a row whose hidden columns are NULL.
@@ -248,7 +274,7 @@ impl<'a> IndexBuild<'a> {
     async fn changes(&self, mut old: Vec<Row>) -> Result<(Vec<Row>, Vec<Row>)> {
         let terms = self.index.hidden_column(HiddenValue::Terms).and_then(|id| self.table.position(id));
         if let Some(terms) = terms.filter(|_| !self.index.invalid) {
-            old.retain(|row| !derived_terms::is_marker(&row[terms]));
+            old.retain(|row| !derived_values::is_marker(&row[terms]));
         }
         let mut new = old.clone();
         Computer::new(&self.plan, &self.cx, self.table)?.fill(std::slice::from_ref(self.index), &mut new).await?;

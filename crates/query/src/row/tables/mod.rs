@@ -2,6 +2,7 @@
 
 pub(super) mod collated_keys;
 pub(super) mod constraints;
+pub(super) mod derivation;
 pub(super) mod index_keys;
 pub(super) mod lock_options;
 pub(super) mod sources;

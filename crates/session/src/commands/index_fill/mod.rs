@@ -8,7 +8,7 @@ mod sorted;
 mod target;
 
 use crate::statement::StatementContext;
-use atoll_model::{Error, IndexId, RelationId, Result};
+use atoll_model::{Error, ErrorKind, IndexId, RelationId, Result};
 use atoll_ports::progress::Progress;
 use target::Fill;
 
@@ -21,7 +21,12 @@ pub(super) async fn fill(cx: &StatementContext, table: RelationId, index: IndexI
         return Err(Error::internal(format!("writers do not maintain index \"{}\" yet", definition.name)));
     }
     if definition.removals.is_some() {
-        Box::pin(fill.merge_sorted_entries()).await
+        match Box::pin(fill.merge_sorted_entries()).await {
+            Err(error) if error.kind() == ErrorKind::UniqueViolation && !definition.hidden.is_empty() => {
+                Err(Box::pin(fill.with_declared_key(&error)).await.unwrap_or(error))
+            }
+            result => result,
+        }
     } else {
         Box::pin(fill.clear_pending_rows()).await
     }

@@ -8,6 +8,7 @@
 //! - The sorting transaction keeps its catalog, so its replica is not purged and created anew while it runs.
 
 use super::target::Fill;
+use crate::commands::computed::start_build;
 use crate::commands::{index_progress, phase};
 use crate::statement::StatementContext;
 use atoll_model::{Error, ErrorKind, FragmentId, Index, IndexId, Outcome, Result, SiteId, Table, probes};
@@ -96,6 +97,15 @@ impl Fill<'_> {
         };
         delay_point("index build: between the last merge and the check of all fragments").await;
         phase::run(self.cx, check).await
+    }
+
+    /// Words a unique violation with the keys of the index instead of its hidden columns.
+    pub(super) async fn with_declared_key(self, error: &Error) -> Result<Error> {
+        let search = |cx: StatementContext| async move {
+            let (table, index) = self.resolve(&cx.catalog())?;
+            start_build(&cx, &table, &index)?.with_declared_key(error.clone()).await
+        };
+        phase::run(self.cx, search).await
     }
 
     async fn fill_trees(self, trees: Vec<Tree>) -> Result<()> {

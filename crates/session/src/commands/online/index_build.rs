@@ -16,6 +16,7 @@ use atoll_model::{
 use atoll_ports::cluster::Release;
 use atoll_ports::progress::{IndexPhase, Progress};
 use atoll_ports::task::delay_point;
+use atoll_query::schema;
 use std::sync::Arc;
 
 /// An index. Each transaction looks up its current definition.
@@ -81,12 +82,20 @@ impl Target {
                 return Ok(());
             }
             let may_sort = !is_ready && cx.shared.cluster.maintenance().all_nodes_run(Release::V0_6);
-            let change =
-                if may_sort { TableChange::MaintainIndex(index.id) } else { TableChange::AdvanceIndex(index.id) };
+            let change = if may_sort {
+                TableChange::MaintainIndex { index: index.id, is_derivable: is_derivable(&cx, &table, &index)? }
+            } else {
+                TableChange::AdvanceIndex(index.id)
+            };
             cx.txn.apply(CatalogCommand::AlterTable { table: table.name.clone(), change }).await
         };
         phase::run(cx, advance).await
     }
+}
+
+fn is_derivable(cx: &StatementContext, table: &Table, index: &Index) -> Result<bool> {
+    let bound = cx.definitions().relation(&table.name)?;
+    Ok(bound.is_some_and(|bound| schema::is_derivable(table, index, &bound.computed, &schema::DEFINITION_SETTINGS)))
 }
 
 /// Returns the changes that turn a hidden index, which has all its rows, into `index`.

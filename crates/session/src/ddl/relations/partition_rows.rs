@@ -12,7 +12,7 @@ use crate::ddl::{Binder, BoundDdl, CopyRole, DdlStep, table_name};
 use atoll_model::{
     Catalog, CatalogCommand, Column, ColumnId, Error, ErrorKind, ForeignKey, Fragment, Fragmentation, HiddenValue,
     Index, IndexId, NewFragmentation, NewIndex, NewTable, PartitionBounds, RelationName, Result, SqlType, Table,
-    TableChange, Transfer, choose_name,
+    TableChange, Transfer, choose_name, derived_values,
 };
 use atoll_query::schema;
 use atoll_sql::algebra;
@@ -347,7 +347,9 @@ impl TransferSteps {
                 // Without its guards, an index of one partition must have entries for the others too.
                 let is_complete =
                     guards.is_none_or(|count| count > 0 && index.hidden_column(HiddenValue::Member).is_some());
+                // The rows of the other partitions would have to derive their values from the guards.
                 is_complete
+                    && (guards.is_none() || !derived_values::marks_earlier_rows(source, index))
                     && source.new_index(index).declared().has_same_entries(&new.declared())
                     && source.with_order(index).all(|own| !own.invalid && target.has_room_for(own))
             };

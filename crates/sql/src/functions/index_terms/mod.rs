@@ -7,7 +7,7 @@
 //! Invariants:
 //! - A value that satisfies a condition has its terms. The reverse need not hold, so the condition is checked again.
 //!   Test: `searches_find_every_value_that_satisfies_an_operator`.
-//! - Terms are stored, and [derived](atoll_model::derived_terms) again to remove their entries, so the terms of a value
+//! - Terms are stored, and [derived](atoll_model::derived_values) again to remove their entries, so the terms of a value
 //!   never change. Test: `stored_terms_do_not_change`.
 
 mod cubes;

@@ -14,6 +14,9 @@ use atoll_model::{ColumnMask, Error, ErrorKind, Result, Value};
 /// The number of rows or entries to handle before other tasks may run, and the build can be cancelled.
 pub(super) const STEP_ENTRIES: usize = 4096;
 
+/// The same for rows whose values are derived, which can take much longer.
+const DERIVED_STEP_ROWS: usize = 128;
+
 /// The result of a step of a scan.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ScannedRows {
@@ -47,21 +50,26 @@ impl EntryScan {
     ) -> Result<ScannedRows> {
         let index = codec.index(self.index)?;
         let is_leaderless = codec.table.leaderless().is_some();
-        let positions: Vec<usize> =
-            (0..codec.slots.len()).filter(|position| is_leaderless || index.reads(*position)).collect();
+        let is_read = |position: &usize| is_leaderless || index.reads(*position) || index.inputs().contains(position);
+        let positions: Vec<usize> = (0..codec.slots.len()).filter(is_read).collect();
+        let needed = ColumnMask::of(index.term_positions().chain(index.inputs().iter().copied()));
         let mut row = vec![Value::Null; codec.slots.len()];
         for number in 0..max_rows {
             let Some(stored) = self.rows.next() else { return Ok(ScannedRows { rows: number, is_last: true }) };
             let (key, stored) = stored?;
             if SplitRow::of(stored.payload())?.is_some() {
-                row = codec.decode_in(&self.view, stored.payload(), ColumnMask::of(index.term_positions()))?;
+                row = codec.decode_in(&self.view, stored.payload(), needed)?;
             } else {
                 decode(codec, stored.payload(), &positions, &mut row).map_err(|error| codec.with_table_name(error))?;
             }
             if is_leaderless {
                 codec.check_mergeable(&row)?;
             }
+            let is_derived = index.derive_for_build(&mut row)?;
             codec.index_entries(index, self.fragment, &row, &key)?.try_for_each(|entry| visit(entry, &key, &row))?;
+            if is_derived && number % DERIVED_STEP_ROWS == DERIVED_STEP_ROWS - 1 {
+                tokio::task::yield_now().await;
+            }
             pause(number).await;
         }
         Ok(ScannedRows { rows: max_rows, is_last: false })

@@ -90,14 +90,26 @@ impl TableCodec {
     }
 
     fn decode_split(&self, values: &mut LargeValues, split: SplitRow<'_>, needed: ColumnMask) -> Result<Row> {
-        let mut row = self.decode(split.inline)?;
+        let mut row = self.decode_stored(split.inline, ColumnMask::ALL)?;
         for (position, value) in row.iter_mut().enumerate() {
             let large = self.large_value(values, split, position, needed);
             if let Some(large) = large.map_err(|error| self.with_table_name(error))? {
                 *value = large;
             }
         }
+        self.complete(&mut row, |position| position, |position| self.split_column(values, split, position))?;
         Ok(row)
+    }
+
+    /// Decodes one column of a split row.
+    pub(in crate::rows) fn split_column(
+        &self,
+        values: &mut LargeValues,
+        split: SplitRow<'_>,
+        position: usize,
+    ) -> Result<Value> {
+        let large = self.large_value(values, split, position, ColumnMask::ALL)?;
+        large.map_or_else(|| self.inline_column(split.inline, position), Ok)
     }
 
     /// Returns the value at a position, or `None` if it is in the inline row.

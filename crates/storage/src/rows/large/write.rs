@@ -4,7 +4,7 @@ use super::format::{CHUNK_BYTES, MAX_KEY_BYTES, Reference, SplitRow, chunk_key, 
 use crate::kv::{StoredValue, Writer};
 use crate::rows::codec::TableCodec;
 use crate::rows::context::WriteContext;
-use crate::rows::row::{RowReader, corrupt, encode_cell, encode_row};
+use crate::rows::row::{corrupt, encode_cell, encode_row};
 use atoll_model::{MAX_INLINE_BYTES, Result, Value, invariant};
 use std::borrow::Cow;
 
@@ -114,9 +114,8 @@ impl TableCodec {
     }
 
     fn inline_value(&self, payload: Option<&[u8]>, position: usize) -> Result<Value> {
-        let (slot, ty) = &self.slots[position];
         let payload = payload.ok_or_else(|| self.with_table_name(corrupt("an updated row is missing")))?;
-        RowReader::new(inline_part(payload, *slot)?)?.value(*slot, ty, &self.table.columns[position].missing)
+        self.inline_column(inline_part(payload, self.slots[position].0)?, position)
     }
 
     fn live_references(&self, payload: &[u8]) -> Result<Vec<Reference>> {

@@ -1,21 +1,21 @@
-//! Gets the terms of a row, which it either stores or [leaves to be derived](atoll_model::derived_terms).
+//! Gets the terms of a row, which it either stores or [leaves to be derived](atoll_model::derived_values).
 
-use crate::rows::codec::{IndexCodec, TableCodec};
-use atoll_model::derived_terms::{DeriveTerms, is_marker};
-use atoll_model::{ColumnMask, Error, IndexId, Result, Value};
+use crate::rows::codec::IndexCodec;
+use atoll_model::derived_values::is_marker;
+use atoll_model::{ColumnMask, Error, Result, Value};
 use std::borrow::Cow;
 
 impl IndexCodec {
-    /// Returns the positions that [`TableCodec::terms_of`] may need.
+    /// Returns the positions that [`IndexCodec::terms_of`] may need.
     pub(in crate::rows) fn term_positions(&self) -> impl Iterator<Item = usize> {
-        self.terms.iter().chain(&self.term_inputs).copied()
+        self.terms.iter().flat_map(|terms| std::iter::once(terms).chain(self.inputs())).copied()
     }
 
     /// Returns the columns to read if a row has an unread value that its terms depend on.
     pub(in crate::rows) fn unread_terms(&self, row: &[Value]) -> Option<ColumnMask> {
         let terms = self.terms?;
         if is_marker(&row[terms]) {
-            self.term_inputs.iter().any(|at| row[*at].is_unread()).then(|| ColumnMask::of(self.term_positions()))
+            self.inputs().iter().any(|at| row[*at].is_unread()).then(|| ColumnMask::of(self.term_positions()))
         } else {
             row[terms].is_unread().then(|| ColumnMask::of([terms]))
         }
@@ -25,35 +25,24 @@ impl IndexCodec {
     pub(in crate::rows) fn terms_differ(&self, old: &[Value], new: &[Value]) -> bool {
         self.terms.is_some_and(|terms| {
             old[terms] != new[terms]
-                || (is_marker(&old[terms]) && self.term_inputs.iter().any(|at| !old[*at].is_same_as(&new[*at])))
+                || (is_marker(&old[terms]) && self.inputs().iter().any(|at| !old[*at].is_same_as(&new[*at])))
         })
-    }
-}
-
-impl TableCodec {
-    /// Sets the function that derives terms. Without one, the codec fails for a row that does not store its terms.
-    #[must_use]
-    pub fn deriving_terms(self, derive_terms: Option<DeriveTerms>) -> Self {
-        TableCodec { derive_terms, ..self }
     }
 
     /// Returns the packed terms of a row, or NULL if it has none in this index.
-    pub(in crate::rows) fn terms_of<'r>(&self, index: &IndexCodec, row: &'r [Value]) -> Result<Cow<'r, Value>> {
-        let Some(stored) = index.terms.map(|position| &row[position]) else { return Ok(Cow::Owned(Value::Null)) };
-        if let Value::Unread(unread) = stored {
-            return Err(unread.error());
-        }
+    pub(in crate::rows) fn terms_of<'r>(&self, row: &'r [Value]) -> Result<Cow<'r, Value>> {
+        let read = |position: &usize| match &row[*position] {
+            Value::Unread(unread) => Err(unread.error()),
+            value => Ok(value),
+        };
+        let Some(terms) = self.terms else { return Ok(Cow::Owned(Value::Null)) };
+        let stored = read(&terms)?;
         if !is_marker(stored) {
             return Ok(Cow::Borrowed(stored));
         }
-        for position in &index.term_inputs {
-            if let Value::Unread(unread) = &row[*position] {
-                return Err(unread.error());
-            }
-        }
-        let Some((derive, definition)) = self.derive_terms.zip(self.table.index(IndexId(index.id))) else {
-            return Err(Error::internal(format!("cannot derive the terms of index \"{}\"", index.name)));
+        let Some(derived) = &self.derived else {
+            return Err(Error::internal(format!("cannot derive the terms of index \"{}\"", self.name)));
         };
-        derive(&self.table, definition, row).map(Cow::Owned)
+        derived.value(0, |position| read(position).cloned()).map(Cow::Owned)
     }
 }

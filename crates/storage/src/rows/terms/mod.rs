@@ -18,7 +18,7 @@ use super::row::corrupt;
 use super::write::KEY_PREFIX_LEN;
 use crate::kv::{Lookups, StoredValue, View};
 use atoll_model::term_search::{TermClause, TermSearch};
-use atoll_model::{ColumnMask, IndexId, KeyEncoding, Result, SqlType, derived_terms, packed, probes};
+use atoll_model::{ColumnMask, IndexId, KeyEncoding, Result, SqlType, derived_values, packed, probes};
 use clause_scan::ClauseScan;
 use cursor::TermEntries;
 use fjall::Slice;
@@ -123,10 +123,10 @@ impl TermScan {
         let codec = &self.codec;
         let mut terms = self.values.value_in(row.payload(), codec.slots[position].0, &SqlType::Bytea)?;
         // The row has a term, so it is NULL only if the row predates the column.
-        if terms.is_null() || derived_terms::is_marker(&terms) {
+        if terms.is_null() || derived_values::is_marker(&terms) {
             let index = codec.index(self.index)?;
             let row = codec.decode_in(&self.view, row.payload(), ColumnMask::of(index.term_positions()))?;
-            terms = codec.terms_of(index, &row)?.into_owned();
+            terms = index.terms_of(&row)?.into_owned();
         }
         Ok(packed::items(&terms).any(|term| scan.has_passed(term)))
     }

@@ -11,7 +11,7 @@ use crate::catalog::apply::errors::check_all_serve;
 use crate::catalog::apply::tables::fragments::derived_fragment;
 use crate::{
     Allocation, Catalog, Column, ColumnId, Follow, Fragment, FragmentId, Fragmentation, Index, RepartitionState,
-    Result, ShardKey, Table,
+    Result, ShardKey, Table, derived_values,
 };
 use std::sync::Arc;
 
@@ -205,7 +205,9 @@ impl<'a> Layouts<'a> {
     fn continued(&mut self, own: &Table, source: &Table, old: &Fragment) -> Result<Fragment> {
         let mut fragment = old.clone();
         let primary = &self.follow.source;
-        if self.follow.replaced.contains(&old.id) || !reads_rows_of(source, own) {
+        let lacks_values =
+            derived_values::adds_derived_columns(own, source) && !self.own.sites.has_only_embedded_replicas(own);
+        if self.follow.replaced.contains(&old.id) || !reads_rows_of(source, own) || lacks_values {
             fragment.id = FragmentId(self.next.fresh_id()?);
             fragment.original_id = None;
             fragment.adopted.clear();

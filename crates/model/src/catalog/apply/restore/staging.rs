@@ -8,7 +8,7 @@ use crate::catalog::apply::tables::partition_oids;
 use crate::catalog::objects::limits;
 use crate::{
     Catalog, Column, Error, ErrorKind, FragmentBounds, FragmentId, NamedObject, RelationId, RelationName, RestorePlan,
-    RestoreScope, Result, SchemaId, Table, derived_terms,
+    RestoreScope, Result, SchemaId, Table, derived_values,
 };
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -53,8 +53,11 @@ fn stored_form(source: &Table, id: RelationId, name: RelationName) -> Table {
         ..Column::new(column.id, &column.name, column.ty.clone())
     };
     let mut columns: Vec<Column> = source.columns.iter().map(column).collect();
-    for position in source.indexes.iter().filter_map(|index| derived_terms::inputs(source, index)).flatten() {
-        columns[position].declared = source.columns[position].declared;
+    if source.indexes.iter().any(|index| !index.hidden.is_empty()) {
+        // Sites may have to derive the hidden values.
+        for (column, original) in columns.iter_mut().zip(&source.columns) {
+            column.declared = original.declared.filter(|_| derived_values::can_be_input(original));
+        }
     }
     let (checks, foreign_keys, partition_members, repartitioning) = Default::default();
     let mut table =

@@ -12,7 +12,7 @@ use crate::catalog::objects::{limits, names};
 use crate::{
     Catalog, CollatedOrder, Collations, Column, ColumnId, Error, ErrorKind, Fragment, HiddenValue, Index,
     IndexDefinition, IndexId, KeyEncoding, KeySource, NamedObject, NewIndex, RelationId, RelationName, RelationNames,
-    Result, SiteEngine, Table, Value, VectorFormat, choose_name, derived_terms,
+    Result, SiteEngine, Table, Value, VectorFormat, choose_name, derived_values,
 };
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -64,22 +64,20 @@ pub(super) fn add_index(names: &mut RelationNames, table: &mut Table, new: &NewI
 
 /// Ends the first phase of a concurrent build. An index gets a number for its removals if embedded sites can compute
 /// all its entries from the stored rows. So do its collated orders.
-pub(super) fn maintain_index(catalog: &Catalog, table: &mut Table, id: IndexId) -> Result<()> {
+pub(super) fn maintain_index(catalog: &Catalog, table: &mut Table, id: IndexId, is_derivable: bool) -> Result<()> {
     let Some(index) = table.index(id).filter(|index| !index.is_ready()) else { return Ok(()) };
     let has_entries = index.is_btree() || index.collated.is_some();
     let relatives = Relatives::of(catalog, table);
-    // The terms get another column, so the index would no longer have the numbers of its equal in a relative.
-    let derives_terms =
-        derived_terms::inputs(table, index).is_some() && !table.is_shadow_index(id) && !relatives.have_index(id);
+    // The values get other columns, so the index would no longer have the numbers of its equal in a relative.
+    let derives_values = is_derivable && can_mark_rows(table, index) && !relatives.have_index(id);
     let is_stored =
-        (derives_terms || (has_entries && index.hidden.is_empty())) && catalog.sites.has_only_embedded_replicas(table);
+        (derives_values || (has_entries && index.hidden.is_empty())) && catalog.sites.has_only_embedded_replicas(table);
     // See `check_unfinished_unique_indexes`.
     if !is_stored || (index.unique && table.fragments.iter().any(has_several_replicas)) {
         return advance_index(catalog, table, id);
     }
-    if derives_terms {
-        relatives.skip_columns(table);
-        mark_all_rows(table, id)?;
+    if derives_values {
+        mark_all_rows(table, id, &relatives)?;
     }
     relatives.skip_indexes(table);
     for index in table.indexes.iter_mut().filter(|own| own.id == id || own.is_order_of(Some(id))) {
@@ -88,16 +86,32 @@ pub(super) fn maintain_index(catalog: &Catalog, table: &mut Table, id: IndexId) 
     Ok(())
 }
 
-/// Gives all rows the [marker](derived_terms::marker) for the terms of an index. That takes a new column, because the
-/// rows that were updated since the index was declared may have stored NULL in the present one.
-fn mark_all_rows(table: &mut Table, id: IndexId) -> Result<()> {
+fn can_mark_rows(table: &Table, index: &Index) -> bool {
+    // The rows of other partitions must read as NULL, whatever becomes of their bounds.
+    let has_guards = table.partition_member(&index.name).is_some_and(|member| member.guards > 0);
+    !index.hidden.is_empty()
+        && index.hidden.iter().all(|(_, content)| derived_values::marker(*content).is_some())
+        && !table.is_shadow_index(index.id)
+        && !has_guards
+}
+
+/// Gives all rows [markers](derived_values::marker) for the hidden values of an index. That takes new columns, because
+/// the rows that were updated since the index was declared may have stored NULL in the present ones.
+fn mark_all_rows(table: &mut Table, id: IndexId, relatives: &Relatives) -> Result<()> {
     let position = table.indexes.iter().position(|index| index.id == id).ok_or_else(dropped_index_error)?;
     let mut index = table.indexes[position].clone();
-    let replaced = std::mem::take(&mut index.hidden);
-    table.columns.retain(|column| replaced.iter().all(|(own, _)| *own != column.id));
-    let terms = add_hidden_column(table, &mut index, HiddenValue::Terms)?;
-    for column in table.columns.iter_mut().filter(|column| column.id == terms) {
-        column.missing = derived_terms::marker();
+    for (old, content) in std::mem::take(&mut index.hidden) {
+        table.columns.retain(|column| column.id != old);
+        relatives.skip_columns(table);
+        let new = add_hidden_column(table, &mut index, content)?;
+        for column in table.columns.iter_mut().filter(|column| column.id == new) {
+            column.missing = derived_values::marker(content).unwrap_or(Value::Null);
+        }
+        let orders = table.indexes.iter_mut().filter_map(|other| other.collated.as_deref_mut());
+        let ordered = orders.flat_map(|order| &mut order.columns).map(|(column, _)| column);
+        for column in index.columns.iter_mut().chain(ordered).filter(|column| **column == old) {
+            *column = new;
+        }
     }
     table.indexes[position] = index;
     Ok(())

@@ -4,7 +4,7 @@ use super::indexes::{add_index, register_index_name};
 use crate::catalog::objects::{limits, names};
 use crate::{
     Catalog, Column, ColumnId, Error, Index, IndexId, NewColumn, NewIndex, NewTable, RelationName, Replication, Result,
-    SkippedNumbers, Table,
+    SkippedNumbers, Table, Value,
 };
 use std::sync::Arc;
 
@@ -109,7 +109,13 @@ pub(super) fn copy_index(catalog: &mut Catalog, table: &mut Table, from: &Relati
         index.name = catalog.names.choose(&table.name, &index.name, "idx");
         register_index_name(&mut catalog.names, table, &index.name)?;
     }
+    // The build stores the values, because the table's sites may be unable to derive them.
+    let stored: Vec<ColumnId> =
+        index.hidden.iter().map(|(id, _)| *id).filter(|id| index.columns.contains(id)).collect();
     table.take_numbers_of(index, &source);
+    for column in table.columns.iter_mut().filter(|column| stored.contains(&column.id)) {
+        column.missing = Value::Null;
+    }
     Ok(())
 }
 

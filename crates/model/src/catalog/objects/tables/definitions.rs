@@ -427,7 +427,12 @@ pub enum TableChange {
     /// Changes the target fragments of an online schema change.
     Rekey(crate::RekeyStep),
     /// Ends the first phase like `AdvanceIndex`, but makes no row pending if sorted entries can fill the index.
-    MaintainIndex(crate::IndexId),
+    MaintainIndex {
+        /// The index.
+        index: crate::IndexId,
+        /// True if sites can [derive](crate::derived_values) its hidden values.
+        is_derivable: bool,
+    },
     /// Replaces the entry table of a global index with an empty one. `None` stands for the primary key.
     RebuildGlobalIndex(Option<crate::IndexId>),
     /// Completes or invalidates the entry table with this ID.

@@ -4,7 +4,7 @@ mod collated_order;
 mod column_order;
 mod constraint;
 mod definitions;
-pub mod derived_terms;
+pub mod derived_values;
 mod entry_table;
 mod exclusion;
 mod expiry;

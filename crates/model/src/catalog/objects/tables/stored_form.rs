@@ -4,7 +4,7 @@
 //! same numbers for what they share, and a number that only one of them has must have left nothing in the other's rows.
 
 use crate::{
-    Column, ColumnId, HiddenValue, Index, IndexDefinition, IndexId, SkippedNumbers, Table, Value, derived_terms,
+    Column, ColumnId, HiddenValue, Index, IndexDefinition, IndexId, SkippedNumbers, Table, Value, derived_values,
 };
 use std::collections::BTreeSet;
 
@@ -41,7 +41,7 @@ impl Column {
     fn reads_like(&self, source: &Column) -> bool {
         // A row that lacked such a column would violate its constraint.
         let is_in_all_rows = source.not_null && source.missing.is_null();
-        let suits_all_rows = self.hidden && derived_terms::is_marker(&self.missing);
+        let suits_all_rows = self.hidden && derived_values::is_marker(&self.missing);
         let missing = if is_in_all_rows || suits_all_rows { source.missing.clone() } else { self.missing.clone() };
         (self.hidden || self.name == source.name)
             && self.expression == source.expression

@@ -113,8 +113,15 @@ fn works_on_all_members_of_three_groups() {
     check_index(&mut client);
 }
 
-/// The keys of inverted indexes, each with a condition that the index serves.
-const INVERTED: [(&str, &str); 10] = [
+/// Indexes whose hidden values sites can derive, each with a condition that the index serves.
+const DERIVED: [(&str, &str); 17] = [
+    ("btree (upper(left(body, 1)))", "upper(left(body, 1)) < 'B'"),
+    ("btree (((doc->>'k')::int), (id % 4)) INCLUDE (n)", "(doc->>'k')::int = 3 AND id % 4 > 0"),
+    ("btree ((md5(body) COLLATE \"de-x-icu\"))", "md5(body) COLLATE \"de-x-icu\" > 'c'"),
+    ("btree (span)", "span = int4range(113, 114)"),
+    ("btree (id) WHERE length(body) > 1000", "length(body) > 1000"),
+    ("gin (to_tsvector('english', body))", "to_tsvector('english', body) @@ 'xyz'"),
+    ("gin ((doc - 'pad')) WHERE tags IS NULL", "doc - 'pad' ? 'k' AND tags IS NULL"),
     ("gin (doc)", "doc @> '{\"k\": 3}'"),
     ("gin (words)", "words @@ 'w1:*'"),
     ("gin (body, tags)", "tags && '{1, 2}'"),
@@ -127,10 +134,10 @@ const INVERTED: [(&str, &str); 10] = [
     ("gin (aliases)", "aliases && '{éva1}'"),
 ];
 
-fn check_inverted_indexes(client: &mut Client, table: &str) {
+fn check_derived_indexes(client: &mut Client, table: &str) {
     assert_eq!(verify_findings(client, &format!("VERIFY TABLE {table}")), Vec::<String>::new());
     run(client, "SET enable_seqscan = off");
-    for (_, condition) in INVERTED {
+    for (_, condition) in DERIVED {
         let query = format!("SELECT id FROM {table} WHERE {condition}");
         let plan = rows(client, &format!("EXPLAIN {query}")).concat();
         assert!(plan.contains("_idx"), "{plan}");
@@ -143,8 +150,8 @@ fn check_inverted_indexes(client: &mut Client, table: &str) {
     }
 }
 
-/// Builds inverted indexes on rows, of which every twentieth has large values, and then changes those rows.
-fn check_inverted_builds(server: &dyn Server, after_builds: impl FnOnce()) {
+/// Builds indexes on rows, of which every twentieth has large values, and then changes those rows.
+fn check_derived_builds(server: &dyn Server, after_builds: impl FnOnce()) {
     let mut client = connect(server);
     run(
         &mut client,
@@ -160,13 +167,13 @@ fn check_inverted_builds(server: &dyn Server, after_builds: impl FnOnce()) {
              'ÄRGER' || g || ' İzmir ΟΔΟΣ', 'Éva' || g || '@Example.org', ARRAY[('ÉVA' || g % 4)::citext]
          FROM generate_series(1, 200) g, repeat('xyz ', CASE WHEN g % 20 = 0 THEN 2000 ELSE 1 END) pad",
     );
-    for (keys, _) in INVERTED {
+    for (keys, _) in DERIVED {
         run(&mut client, &format!("CREATE INDEX CONCURRENTLY ON d USING {keys}"));
     }
     run(&mut client, "REINDEX TABLE d");
     after_builds();
     run(&mut client, "UPDATE d SET n = 1 WHERE id % 2 = 0; DELETE FROM d WHERE id IN (19, 20)");
-    check_inverted_indexes(&mut client, "d");
+    check_derived_indexes(&mut client, "d");
     for change in [
         "UPDATE d SET tags = '{2, 9}' WHERE id BETWEEN 35 AND 45",
         "UPDATE d SET doc = '{\"k\": 3}', words = NULL, span = 'empty' WHERE id BETWEEN 55 AND 65",
@@ -178,30 +185,66 @@ fn check_inverted_builds(server: &dyn Server, after_builds: impl FnOnce()) {
     ] {
         run(&mut client, change);
     }
-    check_inverted_indexes(&mut client, "d");
+    check_derived_indexes(&mut client, "d");
 }
 
 #[test]
-fn inverted_builds_write_no_row() {
+fn online_builds_write_no_row() {
     let atoll = Atoll::start();
     let updates = || atoll.metric(r#"database_writes_total{site="main",operation="update"}"#);
-    check_inverted_builds(&atoll, || assert_eq!(updates(), 0.0));
+    check_derived_builds(&atoll, || assert_eq!(updates(), 0.0));
     assert!(updates() > 0.0);
 
     let mut client = connect(&atoll);
     run(&mut client, "ALTER TABLE d SET (fragments = 3)");
-    check_inverted_indexes(&mut client, "d");
+    check_derived_indexes(&mut client, "d");
 
     let repository = tempfile::tempdir().expect("should create a directory");
     run(&mut client, &format!("BACKUP TO '{}'", repository.path().display()));
     run(&mut client, &format!("RESTORE TABLE d AS restored FROM '{}'", repository.path().display()));
-    check_inverted_indexes(&mut client, "restored");
+    check_derived_indexes(&mut client, "restored");
 }
 
 #[test]
-fn derived_terms_reach_all_members() {
+fn derived_keys_are_unique_and_are_restored_from_earlier_rows() {
+    const CREATE: &str = "CREATE UNIQUE INDEX CONCURRENTLY i ON t (lower(s), (100 / n)) WHERE n < 50";
+    let atoll = Atoll::start();
+    let mut client = connect(&atoll);
+    let repository = tempfile::tempdir().expect("should create a directory");
+    run(&mut client, "CREATE TABLE t (id int PRIMARY KEY, n int, s text) WITH (fragments = 3)");
+    run(&mut client, "INSERT INTO t SELECT g, g, 'S' || g FROM generate_series(0, 99) g UNION SELECT 100, 1, 's1'");
+    run(&mut client, &format!("CREATE REPOSITORY r OPTIONS (url '{}', log 'on')", repository.path().display()));
+    run(&mut client, "BACKUP TO r");
+
+    assert_eq!(expect_sql_error(&mut client, CREATE).0, "22012");
+    // This stores hidden values in the row for which an expression fails.
+    run(&mut client, "UPDATE t SET id = -1 WHERE id = 0");
+    assert_eq!(expect_sql_error(&mut client, "REINDEX INDEX CONCURRENTLY i").0, "22012");
+    run(&mut client, "DELETE FROM t WHERE n = 0");
+    assert_eq!(expect_sql_error(&mut client, "REINDEX INDEX CONCURRENTLY i").0, "23505");
+    assert_eq!(client.detail_and_hint().trim(), "Key (lower(s), 100 / n)=(s1, 100) is duplicated.");
+    run(&mut client, "DELETE FROM t WHERE id = 100");
+    run(&mut client, "REINDEX INDEX CONCURRENTLY i");
+    assert_eq!(atoll.metric(r#"database_writes_total{site="main",operation="update"}"#), 1.0);
+
+    let time = rows(&mut client, "SELECT now() FROM pg_sleep(0.01)").concat();
+    run(&mut client, &format!("RESTORE TABLE t AS restored FROM r AS OF '{time}'"));
+    run(&mut client, "SET enable_seqscan = off");
+    for table in ["t", "restored"] {
+        assert_eq!(expect_sql_error(&mut client, &format!("INSERT INTO {table} VALUES (0, 2, 's2')")).0, "23505");
+        run(&mut client, &format!("INSERT INTO {table} VALUES (0, 60, 's60')"));
+        let upsert = "ON CONFLICT (lower(s), (100 / n)) WHERE n < 50 DO UPDATE SET s = 'new' RETURNING id";
+        assert_eq!(rows(&mut client, &format!("INSERT INTO {table} VALUES (-2, 3, 's3') {upsert}")), ["3"]);
+        let first = format!("SELECT id FROM {table} WHERE n < 50 ORDER BY lower(s) LIMIT 4");
+        assert_eq!(rows(&mut client, &first), ["3", "1", "10", "11"]);
+        assert_eq!(verify_findings(&mut client, &format!("VERIFY TABLE {table}")), Vec::<String>::new());
+    }
+}
+
+#[test]
+fn derived_values_reach_all_members() {
     let cluster = Cluster::start(3);
-    check_inverted_builds(cluster.node(2), || ());
+    check_derived_builds(cluster.node(2), || ());
 }
 
 /// Returns the number of rows that the nodes have updated, at all sites together.
