@@ -14,7 +14,10 @@ use crate::row::buffers::spilled::chunk_bytes;
 use crate::row::buffers::usage::Usage;
 use crate::row::state::context::RunContext;
 use atoll_macros::dyn_async;
-use atoll_model::{ColumnId, ColumnMask, Error, ErrorKind, Result, Row, Table, Tag, Value, probes};
+use atoll_model::{
+    ColumnId, ColumnMask, Error, ErrorKind, ForeignKey, Fragmentation, ReferentialAction, Result, Row, Table, Tag,
+    Value, probes,
+};
 use atoll_ports::cluster::{FragmentRef, KeyLock, ParentChanges, PostponedChanges, RowRules};
 use atoll_ports::progress::Progress;
 use atoll_ports::scheduler;
@@ -22,8 +25,36 @@ use atoll_ports::site::{LockMode, LockWait, RowChange};
 use atoll_ports::spool::{self, Codec, Rows, Spool};
 use atoll_ports::task::delay_point;
 use parking_lot::Mutex;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+
+/// Returns true if the foreign keys of one chunk could act on the rows of a later one, so that a single write is needed.
+/// The actions of a table cannot wait for the last chunk if other rows are stored with its rows.
+pub(super) fn acts_on_own_rows(changes: &TableChanges, plan: &RowPlan) -> bool {
+    let table = &changes.table;
+    let tags = plan.catalog.tags();
+    let mut co_located = tags.tables(Tag::DerivedFrom(table.id));
+    if !co_located.any(|child| matches!(child.fragmentation, Fragmentation::Derived { direct: false, .. })) {
+        return false;
+    }
+    let on_delete = |key: &ForeignKey| key.on_delete != ReferentialAction::NoAction || key.options.restricts_delete;
+    let on_update = |key: &ForeignKey| key.on_update != ReferentialAction::NoAction || key.options.restricts_update;
+    let is_triggered = |key: &ForeignKey| {
+        (on_delete(key) && changes.deletes())
+            || (on_update(key) && changes.assigns(|at| key.parent_columns.contains(&table.columns[at].id)))
+    };
+    let mut pending: Vec<_> =
+        tags.references_to(table.id).filter(|&(_, key)| is_triggered(key)).map(|(child, _)| child.id).collect();
+    let mut reached = BTreeSet::new();
+    while let Some(parent) = pending.pop() {
+        if reached.insert(parent) {
+            let acting = tags.references_to(parent).filter(|&(_, key)| on_delete(key) || on_update(key));
+            pending.extend(acting.map(|(child, _)| child.id));
+        }
+    }
+    reached.contains(&table.id)
+}
 
 /// Writes locked changes.
 pub(super) async fn write(
@@ -45,7 +76,7 @@ pub(super) async fn write(
     };
     let may_block = changes.assigns_unique_values();
     let may_reinsert = may_reinsert(&changes, plan);
-    // The actions of a table with co-located rows run at once, and can reach the rows of later chunks.
+    // The actions of a table with co-located rows run at once, and their triggers can reach the rows of later chunks.
     let may_be_outdated = !is_divisible && plan.catalog.tags().any(Tag::DerivedFrom(table.id));
     let mut buffered = changes;
     let changed_rows = buffered.changed_rows();

@@ -160,6 +160,24 @@ fn foreign_keys_agree_with_postgresql() {
     );
 }
 
+#[test]
+fn chunks_have_the_effect_of_a_single_write() {
+    let atoll = start();
+    let client = &mut connect(&atoll);
+    run(
+        client,
+        "CREATE TABLE tree (id int PRIMARY KEY, up int REFERENCES tree ON DELETE CASCADE, shard int NOT NULL, pad text)
+           PARTITION BY HASH (shard) WITH (fragments = 2);
+         CREATE INDEX ON tree (up);
+         CREATE TABLE leaf (id int PRIMARY KEY, tree int NOT NULL REFERENCES tree)
+           WITH (colocate_with = 'tree', colocate_on = 'tree');
+         INSERT INTO tree SELECT g, CASE WHEN g > 1000 THEN g - 1000 END, 0 FROM generate_series(1, 2000) g;
+         MERGE INTO tree USING generate_series(1, 2000) g ON id = g WHEN MATCHED AND up IS NULL THEN DELETE
+           WHEN MATCHED THEN UPDATE SET up = NULL, pad = repeat(md5(g::text), 50)",
+    );
+    assert_eq!(rows(client, "SELECT count(*) FROM tree"), ["1000"]);
+}
+
 /// PostgreSQL rejects these updates, because it checks each row at once.
 #[test]
 fn unique_values_are_checked_against_the_final_rows() {
