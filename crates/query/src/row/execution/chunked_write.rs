@@ -75,7 +75,7 @@ pub(super) async fn write(
         rules: if is_divisible { rules } else { Some(&chunk_rules) },
     };
     let may_block = changes.assigns_unique_values();
-    let may_reinsert = may_reinsert(&changes, plan);
+    let may_reinsert = may_reinsert(&changes, plan, cx);
     // The actions of a table with co-located rows run at once, and their triggers can reach the rows of later chunks.
     let may_be_outdated = !is_divisible && plan.catalog.tags().any(Tag::DerivedFrom(table.id));
     let mut buffered = changes;
@@ -107,14 +107,15 @@ pub(super) async fn write(
     cx.txn.complete_writes(postponed, &ChunkRules::new(cx, rules, false)).await
 }
 
-/// Returns true if no other row notices that an update is replaced with a deletion and an insertion.
-fn may_reinsert(changes: &TableChanges, plan: &RowPlan) -> bool {
+/// Returns true if no other row and no cursor notices that an update is replaced with a deletion and an insertion.
+fn may_reinsert(changes: &TableChanges, plan: &RowPlan, cx: &RunContext) -> bool {
     let table = &changes.table;
     let placement = table.placement_positions();
     let is_affected =
         |columns: &[ColumnId]| changes.assigns(|at| placement.contains(&at) || columns.contains(&table.columns[at].id));
     // An adopted table can have triggers and foreign keys that the catalog does not know.
     table.fragments.iter().all(|fragment| fragment.adopted.is_empty())
+        && !cx.nesting.trackers.tracks(table.id)
         && !plan.catalog.tags().any(Tag::DerivedFrom(table.id))
         && !plan.catalog.tags().references_to(table.id).any(|(_, key)| is_affected(&key.parent_columns))
 }

@@ -122,6 +122,11 @@ impl RowTrackers {
         !self.0.is_used_and(|trackers| trackers.iter().any(|tracker| tracker.strong_count() > 0))
     }
 
+    /// Returns true if a cursor tracks rows of this table.
+    pub(crate) fn tracks(&self, table: RelationId) -> bool {
+        self.all().iter().any(|tracker| tracker.tables.contains(&Some(table)))
+    }
+
     pub(crate) fn record<'c>(&self, table: &Table, changes: impl Iterator<Item = &'c RowChange> + Clone) -> Result<()> {
         let mut affected = self.all().into_iter().filter(|tracker| tracker.tables.contains(&Some(table.id)));
         affected.try_for_each(|tracker| tracker.state.lock().record(table, changes.clone()))

@@ -176,6 +176,12 @@ fn chunks_have_the_effect_of_a_single_write() {
            WHEN MATCHED THEN UPDATE SET up = NULL, pad = repeat(md5(g::text), 50)",
     );
     assert_eq!(rows(client, "SELECT count(*) FROM tree"), ["1000"]);
+
+    // The chunks block each other, but the cursor must not take its row for deleted.
+    run(client, SETUP);
+    run(client, "BEGIN; DECLARE c CURSOR FOR SELECT id FROM t WHERE id = 1 FOR UPDATE; FETCH c");
+    run(client, "UPDATE t SET u = 1601 - u");
+    assert_eq!(rows(client, "UPDATE t SET v = 9 WHERE CURRENT OF c RETURNING u"), ["1600"]);
 }
 
 /// PostgreSQL rejects these updates, because it checks each row at once.
