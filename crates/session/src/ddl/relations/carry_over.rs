@@ -87,6 +87,10 @@ pub(super) fn access(binder: &Binder<'_>, table: &Table, name: &RelationName, bo
     let catalog = binder.catalog;
     let owner = catalog.security().owner_of(table.id);
     bound.cascade(CatalogCommand::SetOwner { relation: name.clone(), owner: owner.to_owned() });
+    // The partition loses the policies, so a privilege on it would cover rows that they hid.
+    if catalog.row_security().get(&table.id).is_some_and(|security| security.enabled) {
+        return;
+    }
     let defaults = catalog.access().defaults.iter().filter(|own| {
         (own.role == owner || own.role == *binder.identity.current_user)
             && own.kind == DefaultKind::Tables
