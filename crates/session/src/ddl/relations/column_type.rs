@@ -16,9 +16,9 @@ use atoll_model::{
 use atoll_query::schema::CatalogSchema;
 use atoll_query::user_types::ColumnType;
 use atoll_sql::bind::Schema as _;
-use atoll_sql::catalog::CastContext;
-use atoll_sql::syntax::tree::{Expr, ExprKind, QualifiedName, TypeName};
-use atoll_sql::syntax::{build, parse_expression, quote_identifier};
+use atoll_sql::catalog::{CastContext, TypeId};
+use atoll_sql::syntax::tree::{Expr, ExprKind, Literal, QualifiedName, TypeName};
+use atoll_sql::syntax::{build, parse_expression, parse_type, quote_identifier};
 use atoll_sql::types::Type;
 use std::collections::BTreeSet;
 
@@ -33,6 +33,8 @@ pub(crate) struct TypeChange {
     is_cast: bool,
     /// True if the statement only computes the values again.
     only_recomputes: bool,
+    /// The text that replaces the default, if the new type would read the old text as another value.
+    typed_default: Option<String>,
 }
 
 impl TypeChange {
@@ -56,13 +58,13 @@ impl TypeChange {
             _ => &value,
         };
         let is_cast = *operand == build::column(name);
-        let change = TypeChange { old, new, ty, value, is_cast, only_recomputes: false };
+        let mut change = TypeChange { old, new, ty, value, is_cast, only_recomputes: false, typed_default: None };
         if using.is_some() && change.old.expression.is_some() {
             let message = "cannot specify USING when altering type of generated column";
             return Err(Error::new(ErrorKind::InvalidTableDefinition, message));
         }
         change.check_value(binder, table, using.is_some())?;
-        change.check_default(binder)?;
+        change.typed_default = change.bind_default(binder)?;
         Ok(change)
     }
 
@@ -70,7 +72,15 @@ impl TypeChange {
     pub(super) fn of_values(binder: &Binder<'_>, old: &Column, value: &Expr) -> Result<Self> {
         let ty = ColumnType::of(binder.catalog, &old.ty, old.declared)?;
         let new = rebuild::same_type(old);
-        Ok(TypeChange { old: old.clone(), new, ty, value: value.clone(), is_cast: false, only_recomputes: true })
+        Ok(TypeChange {
+            old: old.clone(),
+            new,
+            ty,
+            value: value.clone(),
+            is_cast: false,
+            only_recomputes: true,
+            typed_default: None,
+        })
     }
 
     fn check_value(&self, binder: &Binder<'_>, table: &Table, has_using: bool) -> Result<()> {
@@ -95,13 +105,36 @@ impl TypeChange {
         })
     }
 
-    fn check_default(&self, binder: &Binder<'_>) -> Result<()> {
-        let Some(default) = &self.old.default else { return Ok(()) };
+    /// Checks the default against the new type. Returns its new text, if that must change.
+    fn bind_default(&self, binder: &Binder<'_>) -> Result<Option<String>> {
+        let Some(default) = &self.old.default else { return Ok(None) };
         let default = parse_expression(default)?;
+        let typed = self.with_old_type(binder, &default)?;
         let bound = validation::with_stored_path(binder, |binder| {
-            expression::bind_default(binder, &self.old.name, &self.ty, &default)
+            expression::bind_default(binder, &self.old.name, &self.ty, typed.as_ref().unwrap_or(&default))
         });
-        bound.map(drop).map_err(|_| self.cannot_cast("default for column"))
+        let text = bound.map_err(|_| self.cannot_cast("default for column"))?;
+        Ok(text.filter(|_| typed.is_some()))
+    }
+
+    /// Casts a string literal to the old type, unless the new type reads it alike. Without an assignment cast between
+    /// the types, the literal stays as it is.
+    fn with_old_type(&self, binder: &Binder<'_>, default: &Expr) -> Result<Option<Expr>> {
+        if !matches!(default.kind, ExprKind::Literal(Literal::String(_))) {
+            return Ok(None);
+        }
+        // Of all modifiers, only the fields of an interval decide what a literal means.
+        let literal_type = |ty: &Type| if ty.id == TypeId::INTERVAL { ty.clone() } else { ty.without_modifier() };
+        let old = literal_type(ColumnType::of(binder.catalog, &self.old.ty, self.old.declared)?.ty.base());
+        let new = literal_type(self.ty.ty.base());
+        let are_integers = self.old.ty.integer_limits().is_some() && self.new.ty.integer_limits().is_some();
+        let is_string = matches!(old.id, TypeId::TEXT | TypeId::VARCHAR | TypeId::CITEXT);
+        // A cast to a user-defined type would keep that type from being dropped.
+        if old == new || are_integers || is_string || old.user.is_some() || !is_assignable(binder, &old, &new) {
+            return Ok(None);
+        }
+        let target = Box::new(parse_type(&old.to_string())?);
+        Ok(Some(ExprKind::Cast { operand: Box::new(default.clone()), target }.into()))
     }
 
     fn cannot_cast(&self, subject: &str) -> Error {
@@ -229,6 +262,10 @@ pub(super) fn apply(binder: &Binder<'_>, table: &Table, changes: &[TypeChange], 
     let mut preview = CatalogPreview::new(binder, bound);
     for change in changes {
         sequence::follow_column_type(binder, table, &change.old, &change.new.ty, bound)?;
+        if let Some(text) = &change.typed_default {
+            let column = change.old.name.clone();
+            bound.alter(table, TableChange::SetDefault { column, default: Some(text.clone()) });
+        }
     }
     let (kept, rewritten): (Vec<_>, Vec<_>) =
         changes.iter().partition(|change| change.is_in_place(binder, table, &swapped, changes));
