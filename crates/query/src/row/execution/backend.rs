@@ -770,8 +770,9 @@ impl Calls for TransactionBackend<'_> {
         }
         let settings = self.plan.settings_at(self.cx.session.transaction_start());
         let session = self.cx.session_for(is_implicit);
-        functions::call(&CallContext { session, ..self.cx.call_context(self.plan, &settings) }, function, arguments)
-            .await
+        let cx = CallContext { session, ..self.cx.call_context(self.plan, &settings) };
+        let result = functions::call(&cx, function, arguments).await?;
+        if function.name == "partition_oid" { self.cx.partition_as_read(&cx, arguments, result) } else { Ok(result) }
     }
 
     async fn call_session_set(

@@ -3,10 +3,12 @@
 //! Invariant: a scan under a clause reads through that clause's transaction, or fails.
 
 use super::backend::TransactionBackend;
+use crate::partition_keys::PartitionKeys;
 use crate::row::bound::plan::RowPlan;
 use crate::row::state::context::RunContext;
 use crate::row::state::environment::StatementEnvironment;
-use atoll_model::{Error, Result, clock};
+use crate::system::functions::CallContext;
+use atoll_model::{Error, RelationId, Result, clock};
 use atoll_ports::cluster::SnapshotAt;
 use atoll_ports::site::{BranchOptions, Isolation};
 use atoll_sql::algebra::{self, Expr};
@@ -43,6 +45,39 @@ impl RunContext {
         let mut readers = scans.iter().map(|(scan, _)| self.reader_of(plan, &scan.table).ok());
         let first = readers.next().unwrap_or(Some(self))?;
         readers.all(|other| other.is_some_and(|other| Arc::ptr_eq(&other.txn, &first.txn))).then_some(first)
+    }
+
+    /// Corrects the result of `partition_oid`, which follows the current bounds, if the statement reads partitions that
+    /// have since been detached or dropped.
+    pub(crate) fn partition_as_read(&self, cx: &CallContext<'_>, arguments: &[Datum], current: Datum) -> Result<Datum> {
+        let Some((Datum::Oid(oid), values)) = arguments.split_first() else { return Ok(current) };
+        let Some(table) = cx.catalog.tables().get(&RelationId(*oid)) else { return Ok(current) };
+        let unknown = || {
+            Error::unsupported(format!("cannot determine tableoid of table \"{}\" at an earlier time", table.name))
+                .detail("The partitions of the table have changed since then.")
+        };
+        let current_oid = if let Datum::Oid(own) = &current { Some(*own) } else { None };
+        let partition_for = |reader: &RunContext| -> Result<Option<u32>> {
+            // A repartition has moved the rows to the current partitions.
+            let earlier = reader.txn.earlier_layout(table);
+            let earlier = earlier.filter(|own| own.repartitioning.generation == table.repartitioning.generation);
+            let Some(earlier) = earlier else { return Ok(current_oid) };
+            if earlier.fragmentation_positions() != table.fragmentation_positions() {
+                return Err(unknown());
+            }
+            let Some(bound) = cx.relations.table(&table.name) else { return Ok(current_oid) };
+            let keys = PartitionKeys::new(&earlier, &bound);
+            let position = keys.partition(&earlier, values.iter(), cx.session.interrupt())?;
+            Ok(position.map(|position| earlier.fragments[position].oid()))
+        };
+        // The call does not tell from which of the statement's times its row comes.
+        let partition = partition_for(self)?;
+        for reader in &self.past {
+            if partition_for(reader)? != partition {
+                return Err(unknown());
+            }
+        }
+        Ok(partition.map_or(Datum::Null, Datum::Oid))
     }
 }
 

@@ -99,6 +99,7 @@ fn check_reads_across_ddl(writer: &mut Client, reader: &mut Client) {
         "SELECT * FROM m #",
         "SELECT * FROM p # ORDER BY 1",
         "SELECT * FROM p1 #",
+        "SELECT tableoid, n FROM p # ORDER BY 2",
     ];
     let mut states = Vec::new();
     for change in [
