@@ -98,7 +98,12 @@ fn replaced_parts(base: &Catalog, next: &Catalog) -> Vec<(RelationId, TablePart)
             continue;
         };
         let has_other_rows = replaces_rows(old, new);
-        if old.id != new.id || !keeps_columns(old, new) || (has_other_rows && !can_read_replaced_rows(old, new)) {
+        // The empty fragments of an unpopulated view are not a result of its query.
+        let was_unpopulated = base.materialized().get(id).is_some_and(|view| view.as_of.is_none());
+        if old.id != new.id
+            || !keeps_columns(old, new)
+            || (has_other_rows && (was_unpopulated || !can_read_replaced_rows(old, new)))
+        {
             parts.push((*id, TablePart::Rows));
             continue;
         }

@@ -125,6 +125,11 @@ fn check_reads_across_ddl(writer: &mut Client, reader: &mut Client) {
     }
     run(writer, "ALTER TABLE w ALTER id TYPE bigint");
     assert_fails(reader, &format!("SELECT * FROM w AS OF SYSTEM TIME '{}'", states[0].0), "72000");
+
+    run(writer, "REFRESH MATERIALIZED VIEW m WITH NO DATA");
+    let unpopulated = now(writer);
+    run(writer, "REFRESH MATERIALIZED VIEW m");
+    assert_fails(reader, &format!("SELECT * FROM m AS OF SYSTEM TIME '{unpopulated}'"), "72000");
 }
 
 /// Checks that a node reads its own replicas. Background work also sends requests, so the best round counts.
