@@ -244,7 +244,10 @@ pub(super) fn check_mergeable(cx: &StatementContext, command: &CatalogCommand) -
     let catalog = cx.catalog();
     let table = match command {
         CatalogCommand::CreateTable(new) => catalog.table(&new.name),
-        CatalogCommand::AlterTable { table, change: TableChange::AddCheck { .. } } => catalog.table(table),
+        // A constraint with a whole-row reference also reads a new column.
+        CatalogCommand::AlterTable { table, change: TableChange::AddCheck { .. } | TableChange::AddColumn(_) } => {
+            catalog.table(table)
+        }
         _ => None,
     };
     let Some(table) = table.filter(|table| table.leaderless().is_some()) else { return Ok(()) };

@@ -15,7 +15,10 @@ use atoll_model::{
     NewFragmentation, ObjectId, Replication, Result, SYSTEM_SCHEMA, Table, TableChange, choose_name,
 };
 use atoll_query::references;
-use atoll_query::schema::Definitions;
+use atoll_query::schema::{self, CatalogSchema, DEFINITION_SETTINGS, Definitions};
+use atoll_sql::algebra::Expr;
+use atoll_sql::bind::{Context, RowUsage, row_expression};
+use atoll_sql::syntax::parse_expression;
 use atoll_sql::syntax::tree::{
     ChangeLayout, ObjectKind, ObjectName, PartitionBy, PartitionDefinition, PartitionStrategy, Partitioning,
     QualifiedName,
@@ -188,8 +191,24 @@ pub(crate) fn check_mergeable(definitions: &Arc<Definitions>, table: &Table) -> 
         let read = references::dependencies(definitions, &ObjectId::Constraint(table.id, check.name.clone()));
         let mut columns: Vec<_> = table.columns.iter().map(|column| column.id).collect();
         columns.retain(|column| read.contains(&ObjectId::Column(table.id, *column)));
+        // A whole-row reference reads the columns without depending on them.
+        if let Ok(expr) = bind_condition(definitions, table, &check.expression) {
+            let visible = table.columns.iter().filter(|column| !column.hidden).enumerate();
+            let used = visible.filter(|(position, _)| expr.reads(|column| column.index() == *position));
+            columns.extend(used.map(|(_, column)| column.id));
+        }
         atoll_model::check_mergeable(table, &check.name, &columns)
     })
+}
+
+/// Binds a stored condition over a row of `table`.
+fn bind_condition(definitions: &Definitions, table: &Table, text: &str) -> Result<Expr> {
+    let catalog = definitions.catalog();
+    let row = schema::row_of(catalog, table)?;
+    let schema = CatalogSchema::stored(definitions, catalog.schemas().database_of(table.name.schema()));
+    let context = Context { schema: &schema, settings: &DEFINITION_SETTINGS, text: "" };
+    let (expr, _) = row_expression(context, &row, &parse_expression(text)?, RowUsage::IndexPredicate)?;
+    Ok(expr)
 }
 
 fn partitioning(

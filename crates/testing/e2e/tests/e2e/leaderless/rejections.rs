@@ -53,6 +53,8 @@ fn rejects_features_that_require_replica_coordination() {
         (create("id int PRIMARY KEY, n counter CHECK (n >= 0)"), "check"),
         ("ALTER TABLE t ADD CHECK (n >= 0)".into(), "check"),
         ("ALTER TABLE t ADD CHECK (cardinality(tags) < 3)".into(), "check"),
+        ("ALTER TABLE t ADD CHECK ((to_jsonb(t) ->> 'n')::int >= 0)".into(), "check"),
+        (create("id int PRIMARY KEY, n counter, CHECK ((to_jsonb(x) ->> 'n')::int >= 0)"), "check"),
         ("CREATE INDEX ON t (tags)".into(), "set"),
         (hashed("id int PRIMARY KEY, a int"), "key"),
         (derived("colocate_with = 't'"), "colocate_with"),
