@@ -2,7 +2,7 @@
 
 use super::alter_column::describe;
 use super::{alter_constraint, object_names};
-use crate::ddl::clauses::{expression, generated, types, validation};
+use crate::ddl::clauses::{expression, generated, leaderless, types, validation};
 use crate::ddl::steps::CatalogPreview;
 use crate::ddl::table_parts::{column, rebuild};
 use crate::ddl::{Binder, BoundDdl, CopyRole};
@@ -42,6 +42,7 @@ pub(super) fn add_column(
         atoll_model::check_can_rebuild(catalog, table),
     ) {
         (Some(missing), _) => {
+            let missing = leaderless::existing_value(&column, missing)?;
             if column.not_null && missing.is_null() {
                 bound.steps.push(require_empty(validation::contains_nulls(&table.name, name)));
             }

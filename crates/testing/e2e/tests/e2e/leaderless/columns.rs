@@ -64,6 +64,9 @@ fn set_behaves_as_sorted_array() {
     assert_eq!(server.rows("SELECT tags FROM carts"), ["{y,z}"]);
     server.run(&large_set_sql(50));
     assert_eq!(server.rows("SELECT cardinality(tags) FROM carts"), ["50"]);
+    assert_eq!(server.error_sqlstate("ALTER TABLE carts ADD more text_set DEFAULT '{q,NULL}'"), "23502");
+    server.run("ALTER TABLE carts ADD more text_set DEFAULT '{q,p,p}'");
+    assert_eq!(server.rows("SELECT more FROM carts"), ["{p,q}"]);
     server.await_convergence("carts");
 }
 
