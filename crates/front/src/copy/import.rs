@@ -11,6 +11,7 @@ use atoll_ports::copy::{CopyFile, Spool};
 use atoll_ports::objects::ObjectBytes;
 use atoll_ports::scheduler::BulkThread;
 use atoll_ports::session::{ResultColumn, STACK_BYTES};
+use atoll_sql::catalog::TypeId;
 use bytes::Bytes;
 use flate2::read::MultiGzDecoder;
 use futures::StreamExt as _;
@@ -169,7 +170,10 @@ fn match_columns(names: &[String], decoder: &mut Decoder, allows_extra: bool) ->
             return Err(mismatch(format!("Parquet file has more than one column \"{name}\"")));
         }
         // With a codec, `ty` is only the stored form.
+        let id = TypeId::from_oid(codec.as_ref().map_or_else(|| ty.base().pg_oid(), |codec| codec.oid()));
         let kind = match codec.as_ref().map_or(Some(ty.base()), |codec| SqlType::from_pg_oid(codec.oid())) {
+            _ if id.is_some_and(is_string_type) => ColumnKind::Text,
+            _ if id.and_then(TypeId::element).is_some_and(is_string_type) => ColumnKind::TextArray,
             Some(SqlType::Array(_)) => ColumnKind::Array,
             None if codec.as_ref().is_some_and(|codec| codec.is_array()) => ColumnKind::Array,
             Some(SqlType::Bytea) => ColumnKind::Bytea,
@@ -182,6 +186,10 @@ fn match_columns(names: &[String], decoder: &mut Decoder, allows_extra: bool) ->
         Some(extra) => Err(mismatch(format!("Parquet file has the extra column \"{}\"", names[extra]))),
         None => Ok(selected),
     }
+}
+
+fn is_string_type(id: TypeId) -> bool {
+    matches!(id, TypeId::TEXT | TypeId::VARCHAR | TypeId::BPCHAR | TypeId::NAME | TypeId::CITEXT)
 }
 
 /// Appends the next bytes of `input`. Returns false at its end.

@@ -8,7 +8,7 @@ use memchr::memchr2;
 use serde_json::value::RawValue;
 
 use super::encoding;
-use super::layout::{JSON_ARRAY, TableColumn, find_column};
+use super::layout::{JSON_ARRAY, TEXT_ARRAY, TableColumn, find_column};
 use super::numbers::json_integer;
 use super::records::MAX_RECORD_BYTES;
 use super::values::{BadRow, Kind, Replacement, ValueRules};
@@ -162,7 +162,9 @@ impl JsonRows {
             let kind = Kind::of(&column.data_type);
             let value = match kind {
                 Kind::Json => raw.to_owned(),
-                _ if column.data_type == "ARRAY" && raw.starts_with('[') => array_literal(raw, false)?,
+                _ if matches!(column.data_type.as_str(), "ARRAY" | TEXT_ARRAY) && raw.starts_with('[') => {
+                    array_literal(raw, false)?
+                }
                 _ if column.data_type == JSON_ARRAY && raw.starts_with('[') => array_literal(raw, true)?,
                 _ if raw.starts_with('"') => {
                     let text = unquoted(raw)?;

@@ -6,15 +6,18 @@
 use super::encoding;
 use super::records::split_fields;
 
-/// The [`TableColumn::data_type`] of the arrays of `json` and `jsonb`. Other arrays have `ARRAY`.
+/// The [`TableColumn::data_type`] of the arrays of `json` and `jsonb`.
 pub const JSON_ARRAY: &str = "json[]";
+
+/// The [`TableColumn::data_type`] of the arrays of strings. Other arrays have `ARRAY`.
+pub const TEXT_ARRAY: &str = "text[]";
 
 /// The properties of a table column that a load depends on.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TableColumn {
     /// The column's name.
     pub name: String,
-    /// The column's type as named in `information_schema`, or [`JSON_ARRAY`].
+    /// The column's type as named in `information_schema`, [`JSON_ARRAY`] or [`TEXT_ARRAY`].
     pub data_type: String,
     /// True if the column accepts NULL.
     pub nullable: bool,

@@ -43,7 +43,7 @@ use atoll_cli::term;
 use error::LoadCommandError;
 use inputs::InputFile;
 use interrupt::Interrupt;
-use layout::{JSON_ARRAY, TableColumn};
+use layout::{JSON_ARRAY, TEXT_ARRAY, TableColumn};
 use pipeline::{Counters, Loader, Reject, RejectSink};
 use progress::{Measure, Progress, counted};
 use reader::{ReadResult, Reader};
@@ -138,7 +138,9 @@ async fn table_columns(target: &Target, table: &str) -> Result<Vec<TableColumn>,
     };
     let result = client
         .query_catalog(&format!(
-            "SELECT column_name, CASE WHEN udt_name IN ('_json', '_jsonb') THEN '{JSON_ARRAY}' ELSE data_type END, \
+            "SELECT column_name, CASE WHEN udt_name IN ('_json', '_jsonb') THEN '{JSON_ARRAY}' \
+             WHEN udt_name IN ('_text', '_varchar', '_bpchar', '_name', '_citext') THEN '{TEXT_ARRAY}' \
+             WHEN udt_name IN ('name', 'citext') THEN 'text' ELSE data_type END, \
              is_nullable FROM information_schema.columns \
              WHERE table_name = {} AND table_schema = {schema} ORDER BY ordinal_position",
             quote_literal(&name)

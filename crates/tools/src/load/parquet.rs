@@ -13,7 +13,7 @@ use atoll_front::copy::{ColumnKind, ParquetFile, ParquetRows};
 use atoll_model::{Error, ErrorKind};
 
 use super::args::LoadArgs;
-use super::layout::{JSON_ARRAY, Layout, LayoutOptions, TableColumn};
+use super::layout::{JSON_ARRAY, Layout, LayoutOptions, TEXT_ARRAY, TableColumn};
 use super::text::Input;
 
 /// The magic number, and the first byte of the page header or footer that follows it.
@@ -98,6 +98,7 @@ fn match_columns(args: &LoadArgs, table: &[TableColumn], own_names: &[String]) -
 fn kind(column: &TableColumn) -> ColumnKind {
     match column.data_type.as_str() {
         "ARRAY" | JSON_ARRAY => ColumnKind::Array,
+        TEXT_ARRAY => ColumnKind::TextArray,
         "bytea" => ColumnKind::Bytea,
         "text" | "character varying" | "character" => ColumnKind::Text,
         _ => ColumnKind::Other,

@@ -3,7 +3,7 @@
 //! Invariant: without a flag, a value is changed only if the server would reject it, or if it is empty.
 
 use super::encoding;
-use super::layout::JSON_ARRAY;
+use super::layout::{JSON_ARRAY, TEXT_ARRAY};
 use super::numbers::{self, NumberConversion, NumberFormat};
 
 /// Common placeholders for a missing value. None of them is a valid number, boolean, date, time, UUID, address or
@@ -54,7 +54,7 @@ impl Kind {
             "smallint" | "integer" | "bigint" => Self::Integer,
             "numeric" | "money" | "real" | "double precision" => Self::Decimal,
             "json" | "jsonb" => Self::Json,
-            "boolean" | "date" | "interval" | "uuid" | "inet" | "ARRAY" | JSON_ARRAY => Self::Typed,
+            "boolean" | "date" | "interval" | "uuid" | "inet" | "ARRAY" | JSON_ARRAY | TEXT_ARRAY => Self::Typed,
             _ if data_type.starts_with("time") => Self::Typed,
             _ => Self::Text,
         }

@@ -26,8 +26,10 @@ const STRING_COPIES: usize = 8;
 /// The types of table columns that affect how a value is read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ColumnKind {
-    /// A list is read as an array. For all other kinds, it is read as JSON.
+    /// A list is read as an array. For columns that are not arrays, it is read as JSON.
     Array,
+    /// Like [`ColumnKind::Array`], with elements like [`ColumnKind::Text`].
+    TextArray,
     /// A string is read as its bytes.
     Bytea,
     /// Bytes are read as a string, because some writers do not mark their strings.
@@ -85,7 +87,7 @@ impl Values {
         let shape = match array.data_type() {
             DataType::List(_) => {
                 let list = array.as_list::<i32>();
-                let is_array = kind == ColumnKind::Array;
+                let is_array = matches!(kind, ColumnKind::Array | ColumnKind::TextArray);
                 let items = Box::new(Values::new(list.values(), kind, leaves)?);
                 Shape::List { offsets: list.offsets().clone(), items, is_array }
             }
@@ -330,7 +332,7 @@ fn bytes_writer(is_string: bool, kind: ColumnKind, leaf: &ColumnDescriptor) -> f
         write_uuid
     } else if leaf.converted_type() == ConvertedType::INTERVAL {
         write_interval
-    } else if is_string || kind == ColumnKind::Text {
+    } else if is_string || matches!(kind, ColumnKind::Text | ColumnKind::TextArray) {
         write_string
     } else {
         text::write_bytea

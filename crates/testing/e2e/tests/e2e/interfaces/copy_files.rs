@@ -187,6 +187,15 @@ fn loader_reads_parquet_and_zstd() -> TestResult {
     expect_rows(client, "few", "VALUES (1), (1), (200), (200)");
     std::fs::write(&file, &PYARROW[..100])?;
     expect_load(&server, &["p", &file], false, "truncated");
+
+    // Some writers do not mark their strings.
+    run(client, "CREATE EXTENSION citext; CREATE TABLE strings (a citext, b name, c text[], d citext[])");
+    let query = "SELECT v AS a, v AS b, ARRAY[v] AS c, ARRAY[v] AS d FROM (VALUES ('x'::bytea)) source (v)";
+    let unmarked = client.copy_out(&format!("COPY ({query}) TO STDOUT (FORMAT parquet)"))?;
+    assert_eq!(copy_in(client, "COPY strings FROM STDIN (FORMAT parquet)", &unmarked), "COPY 1");
+    std::fs::write(&file, unmarked)?;
+    expect_load(&server, &["strings", &file], true, "1 row");
+    expect_rows(client, "strings", "VALUES ('x', 'x', '{x}', '{x}'), ('x', 'x', '{x}', '{x}')");
     Ok(())
 }
 
