@@ -154,13 +154,18 @@ impl TargetTable {
     pub fn default_value(&self, b: &mut Binder<'_>, index: usize) -> Result<Expr> {
         let column = &self.table.columns[index];
         let relations = self.views.iter().map(|view| &view.view).chain([&self.table]);
-        let view_default =
-            relations.filter(|relation| relation.view.is_some()).enumerate().find_map(|(depth, view)| {
-                let defaults = &rules::view_options(b, view)?.defaults;
-                self.copies(depth, index).find_map(|own| defaults.get(&own))
-            });
-        if let Some(text) = view_default {
-            return bind_default(b, &parse_expression(text).map_err(Error::without_position)?, column);
+        let is_computed = matches!(column.default, Some(ColumnDefault::Generated(_) | ColumnDefault::RowVersion));
+        let uses_domain = !is_computed && column.ty.domain().is_some_and(|domain| domain.default.is_some());
+        for (depth, view) in relations.filter(|relation| relation.view.is_some()).enumerate() {
+            let options = rules::view_options(b, view);
+            let text = options.and_then(|options| self.copies(depth, index).find_map(|own| options.defaults.get(&own)));
+            if let Some(text) = text {
+                return bind_default(b, &parse_expression(text).map_err(Error::without_position)?, column);
+            }
+            // A view's column has the default of its domain, which precedes those of the relations under the view.
+            if uses_domain && self.copies(depth, index).next().is_some() {
+                return domain::default_value(b, &column.ty);
+            }
         }
         match &column.default {
             Some(ColumnDefault::Identity { sequence, .. }) => {
