@@ -42,12 +42,19 @@ fn is_relative_time(text: &str, ty: TypeId) -> bool {
     let has_word = |word| text.split(|c: char| !c.is_ascii_alphabetic()).any(|part| part.eq_ignore_ascii_case(word));
     match ty {
         // The offset of a zone depends on the date.
-        TypeId::TIMETZ => true,
+        TypeId::TIMETZ => !has_numeric_offset(text),
         TypeId::DATE | TypeId::TIME | TypeId::TIMESTAMP | TypeId::TIMESTAMPTZ => {
             ["now", "today", "tomorrow", "yesterday"].into_iter().any(has_word)
         }
         _ => false,
     }
+}
+
+/// Returns true for a time such as `10:00:00+02`, which is the form that definitions store.
+fn has_numeric_offset(text: &str) -> bool {
+    let is_numeric = |part: &str| part.bytes().all(|byte| byte.is_ascii_digit() || matches!(byte, b':' | b'.'));
+    text.split_once(['+', '-'])
+        .is_some_and(|(time, offset)| time.contains(':') && is_numeric(time) && is_numeric(offset))
 }
 
 /// Binds a literal of type `ty`. If it depends on the clock, each execution reads it again, unless the caller has
