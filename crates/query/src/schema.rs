@@ -221,6 +221,7 @@ pub struct CatalogSchema<'a> {
     uses_stored_path: Cell<bool>,
     /// True if only stored definitions may use user-defined routines, operators and casts.
     built_ins_only: bool,
+    is_check_only: bool,
     input: Option<Arc<algebra::Table>>,
     user_operators: std::cell::OnceCell<atoll_sql::bind::UserOperators>,
     variables: Option<&'a dyn atoll_sql::bind::Variables>,
@@ -280,6 +281,7 @@ impl<'a> CatalogSchema<'a> {
             path,
             uses_stored_path: Cell::new(false),
             built_ins_only: false,
+            is_check_only: false,
             input: None,
             variables: None,
             user_operators: std::cell::OnceCell::new(),
@@ -294,6 +296,12 @@ impl<'a> CatalogSchema<'a> {
     #[must_use]
     pub fn with_variables(self, variables: &'a dyn atoll_sql::bind::Variables) -> Self {
         CatalogSchema { variables: Some(variables), ..self }
+    }
+
+    /// Declares that the statement is only checked. Its plan must not run.
+    #[must_use]
+    pub fn for_check(self) -> Self {
+        CatalogSchema { is_check_only: true, ..self }
     }
 
     /// Makes the name of an [`input_table`] refer to it in FROM, except within views.
@@ -489,6 +497,10 @@ impl Schema for CatalogSchema<'_> {
 
     fn extensions(&self) -> Option<&dyn Extensions> {
         Some(&DataFusionFunctions)
+    }
+
+    fn is_check_only(&self) -> bool {
+        self.is_check_only
     }
 
     fn table_oid(&self, table: &algebra::Table) -> TableOid {

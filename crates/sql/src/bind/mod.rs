@@ -94,6 +94,10 @@ pub trait Schema {
     fn variables(&self) -> Option<&dyn Variables> {
         None
     }
+    /// Returns true if the statement is only checked, and its plan never runs.
+    fn is_check_only(&self) -> bool {
+        false
+    }
     /// Returns the `tableoid` of a table's rows.
     fn table_oid(&self, table: &Table) -> TableOid {
         TableOid::Fixed(table.oid)

@@ -98,7 +98,7 @@ pub(super) fn validate(binder: &Binder<'_>, routine: &Routine, create: &CreateFu
     if let Some((_, path)) = routine.settings.iter().find(|(name, _)| name == "search_path" && !is_standard) {
         identity.search_path = path.as_str().into();
     }
-    let schema = CatalogSchema::new(&definitions, &identity).with_variables(&*signature);
+    let schema = CatalogSchema::new(&definitions, &identity).with_variables(&*signature).for_check();
     let context = Context { schema: &schema, settings: &Settings::with_zone(&identity.zone), text: "" };
     check_code(context, &signature, &routine.body).map_err(Error::without_position)
 }

@@ -24,6 +24,10 @@ pub(super) fn keys(
         Some(ConflictTarget::Index { elements, filter }) => {
             let targets = elements.iter().map(|element| target(b, element, position)).collect::<Result<Vec<_>>>()?;
             let filter = clause::condition(b, Clause::IndexPredicate, filter.as_ref())?;
+            // A dump creates the indexes after the routines, so only a statement that runs needs one.
+            if b.annotations.is_some() || b.schema.is_check_only() {
+                return Ok(Vec::new());
+            }
             inferred(table, Prover { row, parameters: &[] }, &targets, filter.as_ref())?
         }
         None if updates => {
