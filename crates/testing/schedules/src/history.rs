@@ -281,6 +281,11 @@ impl Mismatch {
     }
 }
 
+fn row_count(outcome: &Outcome) -> Option<usize> {
+    let Outcome::Success { tag, .. } = outcome else { return None };
+    tag.rsplit(' ').next()?.parse().ok()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -313,9 +318,4 @@ mod tests {
         assert!(!history(&[("", "UPDATE 2")]).explains(&earlier));
         assert!(!history(&[]).explains(&earlier));
     }
-}
-
-fn row_count(outcome: &Outcome) -> Option<usize> {
-    let Outcome::Success { tag, .. } = outcome else { return None };
-    tag.rsplit(' ').next()?.parse().ok()
 }
