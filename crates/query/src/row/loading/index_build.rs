@@ -153,6 +153,27 @@ impl<'a> IndexBuild<'a> {
         Ok(error)
     }
 
+    /// Evaluates the expressions of the index for all rows.
+    ///
+    /// # Errors
+    /// Also those of a scan.
+    pub async fn check_expressions(&self) -> Result<()> {
+        let computer = Computer::new(&self.plan, &self.cx, self.table)?;
+        let mut columns = computer.inputs(self.index)?;
+        columns.extend(self.table.key_positions());
+        columns.sort_unstable();
+        columns.dedup();
+        for position in 0..self.table.fragments.len() {
+            let mut batches = self.cx.txn.scan(&self.fragment(position), request(columns.clone()))?.1;
+            while let Some(batch) = batches.try_next().await? {
+                let mut rows = self.rows_of(&batch, &columns)?;
+                computer.fill(std::slice::from_ref(self.index), &mut rows).await?;
+                tokio::task::yield_now().await;
+            }
+        }
+        Ok(())
+    }
+
     /// Returns true if the index has a predicate, and no entry for a row whose hidden columns are NULL.
     fn is_partial(&self) -> bool {
         self.index.definition.as_ref().is_some_and(|definition| definition.predicate.is_some())

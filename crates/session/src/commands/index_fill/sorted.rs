@@ -11,7 +11,9 @@ use super::target::Fill;
 use crate::commands::computed::start_build;
 use crate::commands::{index_progress, phase};
 use crate::statement::StatementContext;
-use atoll_model::{Error, ErrorKind, FragmentId, Index, IndexId, Outcome, Result, SiteId, Table, probes};
+use atoll_model::{
+    Error, ErrorKind, FragmentId, Index, IndexId, Outcome, Result, SiteId, Table, derived_values, probes,
+};
 use atoll_ports::group::Blob;
 use atoll_ports::join::try_join_all;
 use atoll_ports::progress::IndexPhase;
@@ -78,8 +80,23 @@ impl Fill<'_> {
         for queue in queues {
             fills.push(self.fill_trees(queue));
         }
-        try_join_all(fills).await?;
+        let has_sorted_all = try_join_all(fills).await?.into_iter().all(|has_sorted| has_sorted);
+        self.check_copied_rows(&table, has_sorted_all).await?;
         self.check_all_fragments().await
+    }
+
+    /// Checks the expressions if a move or a split has kept rows of the table `sorted` from being sorted. Their copies
+    /// have NULL if an expression [fails](derived_values::Derivation), and only a sort reports that.
+    async fn check_copied_rows(self, sorted: &Table, has_sorted_all: bool) -> Result<()> {
+        let check = |cx: StatementContext| async move {
+            let (table, index) = self.resolve(&cx.catalog())?;
+            let is_derived = index.removals.is_some() && derived_values::marks_earlier_rows(&table, &index);
+            if !is_derived || (has_sorted_all && fragment_ids(&table) == fragment_ids(sorted)) {
+                return Ok(());
+            }
+            start_build(&cx, &table, &index)?.check_expressions().await
+        };
+        phase::run(self.cx, check).await
     }
 
     /// Checks the uniqueness of values that can be in any fragment. Writers check theirs from now on.
@@ -108,11 +125,17 @@ impl Fill<'_> {
         phase::run(self.cx, search).await
     }
 
-    async fn fill_trees(self, trees: Vec<Tree>) -> Result<()> {
+    /// Returns false if any of the replicas was skipped.
+    async fn fill_trees(self, trees: Vec<Tree>) -> Result<bool> {
+        let mut has_sorted_all = true;
         for tree in trees {
             let mut attempts = 1;
             // A merge can be repeated, so an unknown outcome does no harm.
-            while let Err(error) = phase::run(self.cx, |sorter| self.fill_tree(sorter, tree)).await {
+            has_sorted_all &= loop {
+                let error = match phase::run(self.cx, |sorter| self.fill_tree(sorter, tree)).await {
+                    Ok(has_sorted) => break has_sorted,
+                    Err(error) => error,
+                };
                 let is_interrupted = error.outcome() != Outcome::Determinate
                     || matches!(error.kind(), ErrorKind::SerializationFailure | ErrorKind::CoordinatorChanged);
                 if !is_interrupted || attempts == MAX_ATTEMPTS {
@@ -121,14 +144,15 @@ impl Fill<'_> {
                 probes::rare("index build: sorts the entries of a replica again");
                 attempts += 1;
                 tokio::time::sleep(RETRY_DELAY).await;
-            }
+            };
         }
-        Ok(())
+        Ok(has_sorted_all)
     }
 
-    async fn fill_tree(self, sorter: StatementContext, tree: Tree) -> Result<()> {
+    /// Returns false if the replica was skipped.
+    async fn fill_tree(self, sorter: StatementContext, tree: Tree) -> Result<bool> {
         let (table, _) = self.resolve(&sorter.catalog())?;
-        let Some(replica) = find_replica(&table, tree)? else { return Ok(()) };
+        let Some(replica) = find_replica(&table, tree)? else { return Ok(false) };
         self.progress.set_phase("sorting index entries");
         // Sorting a row and merging its entry each count as half of it.
         let mut sorted_rows = 0;
@@ -164,7 +188,7 @@ impl Fill<'_> {
                 _ => batches,
             };
         }
-        Ok(())
+        Ok(true)
     }
 
     /// Merges batches that were sorted under the definition `sorted`. Returns false if they no longer fit the table.
@@ -196,6 +220,10 @@ impl Fill<'_> {
         }
         Ok(true)
     }
+}
+
+fn fragment_ids(table: &Table) -> Vec<FragmentId> {
+    table.fragments.iter().map(|fragment| fragment.id).collect()
 }
 
 /// Reads up to `count` batches.

@@ -211,14 +211,16 @@ fn derived_keys_are_unique_and_are_restored_from_earlier_rows() {
     let atoll = Atoll::start();
     let mut client = connect(&atoll);
     let repository = tempfile::tempdir().expect("should create a directory");
-    run(&mut client, "CREATE TABLE t (id int PRIMARY KEY, n int, s text) WITH (fragments = 3)");
+    run(&mut client, "CREATE TABLE t (id int PRIMARY KEY, n int, s text, note text) WITH (fragments = 3)");
     run(&mut client, "INSERT INTO t SELECT g, g, 'S' || g FROM generate_series(0, 99) g UNION SELECT 100, 1, 's1'");
     run(&mut client, &format!("CREATE REPOSITORY r OPTIONS (url '{}', log 'on')", repository.path().display()));
     run(&mut client, "BACKUP TO r");
 
     assert_eq!(expect_sql_error(&mut client, CREATE).0, "22012");
-    // This stores hidden values in the row for which an expression fails.
-    run(&mut client, "UPDATE t SET id = -1 WHERE id = 0");
+    // The row for which an expression fails must stay in its fragment, or a running build could miss it.
+    assert_eq!(expect_sql_error(&mut client, "UPDATE t SET id = -1 WHERE id = 0").0, "22012");
+    // This stores hidden values in that row.
+    run(&mut client, "UPDATE t SET note = 'x' WHERE id = 0");
     assert_eq!(expect_sql_error(&mut client, "REINDEX INDEX CONCURRENTLY i").0, "22012");
     run(&mut client, "DELETE FROM t WHERE n = 0");
     assert_eq!(expect_sql_error(&mut client, "REINDEX INDEX CONCURRENTLY i").0, "23505");
@@ -239,6 +241,28 @@ fn derived_keys_are_unique_and_are_restored_from_earlier_rows() {
         assert_eq!(rows(&mut client, &first), ["3", "1", "10", "11"]);
         assert_eq!(verify_findings(&mut client, &format!("VERIFY TABLE {table}")), Vec::<String>::new());
     }
+}
+
+#[test]
+fn expression_fails_for_a_row_whose_fragment_moves_during_the_build() {
+    const CREATE: &str = "CREATE INDEX CONCURRENTLY i ON t (id, (100 / n), md5(repeat(id::text, 2000)))";
+    let atoll = Atoll::start();
+    let mut builder = connect(&atoll);
+    let mut mover = connect(&atoll);
+    run(&mut mover, "CREATE SITE b ENGINE embedded");
+    run(
+        &mut mover,
+        "CREATE TABLE t (id int PRIMARY KEY, n int) PARTITION BY RANGE (id);
+         CREATE TABLE t1 PARTITION OF t FOR VALUES FROM (0) TO (5000) TABLESPACE main;
+         CREATE TABLE t2 PARTITION OF t FOR VALUES FROM (5000) TO (6000) TABLESPACE main",
+    );
+    run(&mut mover, "INSERT INTO t SELECT g, 5000 - g FROM generate_series(1, 5000) g");
+    thread::scope(|scope| {
+        let build = scope.spawn(|| expect_sql_error(&mut builder, CREATE).0);
+        while !build.is_finished() && rows(&mut mover, PHASE) != ["sorting index entries"] {}
+        run(&mut mover, "MOVE FRAGMENT t2 TO b");
+        assert_eq!(build.join().expect("the build should fail"), "22012");
+    });
 }
 
 #[test]
