@@ -223,7 +223,7 @@ impl<'a> Computer<'a> {
             // A statement that assigns one input reads all.
             let has_unread = inputs().any(|at| row[at].is_unread());
             let is_same = |old: &Value, new: &Value| is_kept(old, new) || (has_unread && old.is_same_as(new));
-            let compared = || inputs().chain(placement.iter().copied());
+            let compared = || inputs().chain(placement.iter().copied().filter(|_| !has_unread));
             if old.is_some_and(|old| compared().all(|at| is_same(&old[at], &row[at]))) {
                 continue;
             }
