@@ -12,7 +12,7 @@
 //!
 //! Invariant: a transaction that writes an entry holds the exclusive lock on the entry's unique values.
 
-use super::derived::{DerivedColumn, DerivedIndex};
+use super::derived_index::{DerivedColumn, DerivedIndex};
 use super::key::{PRESENT, describe, key_prefix, write_escaped};
 use super::key_type::{KeyType, byte_range, extend_prefix};
 use super::row::{RowReader, corrupt, encode_row};

@@ -4,46 +4,9 @@
 //! segments cannot do that, so a scan of a [derived column](TableCodec::is_derived) reads rows.
 
 use super::codec::{IndexCodec, TableCodec};
-use atoll_model::derived_values::{self, BindDerivation, Derivation, is_marker};
-use atoll_model::{Error, HiddenValue, IndexId, Result, Value, probes};
-use std::sync::Arc;
-
-/// An index whose hidden columns can have markers.
-#[derive(Clone)]
-pub(super) struct DerivedIndex {
-    /// The positions of the hidden columns.
-    hidden: Vec<usize>,
-    /// True if the markers are the missing values of those columns.
-    marks_earlier_rows: bool,
-    /// An error matters only to a row with a marker. A definition can be inconsistent between the steps of a statement.
-    derivation: Result<Arc<dyn Derivation>>,
-}
-
-/// A column of a B-tree whose value must be derived for the rows that predate it.
-pub(super) struct DerivedColumn {
-    position: usize,
-    /// Its place among the hidden columns of the index.
-    nth: usize,
-    index: DerivedIndex,
-}
-
-impl DerivedIndex {
-    pub(super) fn inputs(&self) -> &[usize] {
-        self.derivation.as_deref().map_or(&[], Derivation::inputs)
-    }
-
-    fn derivation(&self) -> Result<&Arc<dyn Derivation>> {
-        let unbound =
-            |error: &Error| Error::internal(format!("cannot derive the values of an index: {}", error.message()));
-        self.derivation.as_ref().map_err(unbound)
-    }
-
-    /// Returns the `nth` hidden value. `read` returns the value of the row at a position.
-    pub(super) fn value(&self, nth: usize, read: impl FnMut(&usize) -> Result<Value>) -> Result<Value> {
-        let inputs = self.inputs().iter().map(read).collect::<Result<_>>()?;
-        self.derivation()?.derive_or_null(inputs, nth)
-    }
-}
+use super::derived_index::{DerivedColumn, DerivedIndex};
+use atoll_model::derived_values::{self, BindDerivation, is_marker};
+use atoll_model::{HiddenValue, IndexId, Result, Value, probes};
 
 impl IndexCodec {
     /// Returns the positions from which the hidden values can be derived.

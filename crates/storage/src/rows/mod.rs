@@ -12,6 +12,7 @@ mod collated;
 mod column;
 mod context;
 mod derived;
+mod derived_index;
 mod entry;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
