@@ -189,8 +189,8 @@ fn loader_reads_parquet_and_zstd() -> TestResult {
     expect_load(&server, &["p", &file], false, "truncated");
 
     // Some writers do not mark their strings.
-    run(client, "CREATE EXTENSION citext; CREATE TABLE strings (a citext, b name, c text[], d citext[])");
-    let query = "SELECT v AS a, v AS b, ARRAY[v] AS c, ARRAY[v] AS d FROM (VALUES ('x'::bytea)) source (v)";
+    run(client, "CREATE EXTENSION citext; CREATE TABLE strings (id citext, b name, c text[], d citext[])");
+    let query = "SELECT v AS id, v AS b, ARRAY[v] AS c, ARRAY[v] AS d FROM (VALUES ('x'::bytea)) source (v)";
     let unmarked = client.copy_out(&format!("COPY ({query}) TO STDOUT (FORMAT parquet)"))?;
     assert_eq!(copy_in(client, "COPY strings FROM STDIN (FORMAT parquet)", &unmarked), "COPY 1");
     std::fs::write(&file, unmarked)?;
