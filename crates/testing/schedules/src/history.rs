@@ -135,12 +135,8 @@ impl Event {
 
     /// Returns the number of rows that the statement has returned or changed on the reference.
     pub fn reference_count(&self) -> Option<usize> {
-        row_count(self.reference.as_ref()?)
-    }
-
-    /// The same for the subject.
-    pub fn subject_count(&self) -> Option<usize> {
-        row_count(self.subject.as_ref()?)
+        let Outcome::Success { tag, .. } = self.reference.as_ref()? else { return None };
+        tag.rsplit(' ').next()?.parse().ok()
     }
 
     /// Returns true if the statement may write or lock rows.
@@ -279,11 +275,6 @@ impl Mismatch {
             detail: format!("{sql}\n  reference: {}\n  subject:   {}", describe(reference), describe(subject)),
         }
     }
-}
-
-fn row_count(outcome: &Outcome) -> Option<usize> {
-    let Outcome::Success { tag, .. } = outcome else { return None };
-    tag.rsplit(' ').next()?.parse().ok()
 }
 
 #[cfg(test)]

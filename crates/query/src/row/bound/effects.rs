@@ -2,7 +2,7 @@
 //!
 //! Invariant: a volatile function sees the rows and the sequence values of all earlier rows, and none of a later one.
 
-use atoll_sql::algebra::{Expr, ExprKind, FunctionCall, Relation};
+use atoll_sql::algebra::{Action, Expr, ExprKind, FunctionCall, Relation};
 use atoll_sql::catalog::Volatility;
 
 /// Returns true for a call that changes something or waits. It may also read what earlier calls have changed.
@@ -33,7 +33,13 @@ pub(crate) fn needs_row_order(default: &Expr) -> bool {
 ///
 /// This covers the whole statement, because the input also evaluates the WITH queries that it reads.
 pub(super) fn can_read_ahead(root: &Relation, runs_other_code: bool) -> bool {
-    root.operators().into_iter().all(|operator| {
+    let operators = root.operators();
+    // A lock skips the rows that the statement has already changed.
+    let locks_rows = operators.iter().any(|operator| matches!(operator, Relation::Lock(..)));
+    if locks_rows && (runs_other_code || operators.iter().any(|operator| is_upsert(operator))) {
+        return false;
+    }
+    operators.into_iter().all(|operator| {
         // The change evaluates its own expressions in their turn.
         let is_input = !matches!(operator, Relation::Modify(..));
         let mut is_obstacle = |expr: &Expr| {
@@ -49,4 +55,9 @@ pub(super) fn can_read_ahead(root: &Relation, runs_other_code: bool) -> bool {
         operator.for_each_expr(&mut |expr| has_obstacle = has_obstacle || expr.any(&mut is_obstacle));
         !has_obstacle
     })
+}
+
+fn is_upsert(operator: &Relation) -> bool {
+    let Relation::Modify(_, modify) = operator else { return false };
+    modify.actions.iter().any(|(_, action)| matches!(action, Action::Insert(_, Some(_))))
 }

@@ -353,8 +353,10 @@ impl RowPlan {
             plan.has_effects && plan.any_call(|call| call.function.name.starts_with("pg_logical_slot_get_"));
         plan.has_effects |= plan.summary.calls_volatile_routines;
         let runs_other_code = plan.summary.calls_routines || plan.summary.has_early_triggers;
-        if plan.has_effects && plan.writes() {
+        if plan.writes() {
             plan.writing.can_read_ahead = effects::can_read_ahead(&plan.algebra.root, runs_other_code);
+        }
+        if plan.has_effects && plan.writes() {
             plan.writing.reserves_next_values =
                 plan.writing.can_read_ahead && !runs_other_code && next_values::can_share_block(&plan.algebra.root);
         }

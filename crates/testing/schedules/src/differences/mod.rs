@@ -211,7 +211,6 @@ static DIFFERENCES: &[Difference] = &[
             && event.reference.is_some()
             && case.rivals().any(has_updated)
     }),
-    diverging(RARE_DIFFERENCES, "also returns the rows that the upsert changes", locks_own_changes),
     diverging(MANUAL, "in a unique index that no foreign key could refer to | Locks like `FOR UPDATE` too", |case| {
         let changes_unique_value = |event: &Event| {
             let key = case.target_of(event).and_then(|table| table.unique);
@@ -414,22 +413,6 @@ fn locks_in_subquery(event: &Event) -> bool {
     let Statement::Change(Change { targets, .. }) = &event.statement else { return false };
     matches!(targets, Targets::LockedBySubquery(_) | Targets::LockedByWith(_))
         && event.isolation == Isolation::ReadCommitted
-}
-
-/// Returns true if an upsert locks its input in its own table, and changes more rows than on the reference.
-fn locks_own_changes(case: &Case<'_>) -> bool {
-    let event = case.event;
-    let Statement::Insert(Insert { table, rows: NewRows::Query(query), on_conflict: Some(conflict), .. }) =
-        &event.statement
-    else {
-        return false;
-    };
-    let reads_target = query.table == *table || query.joins.iter().any(|join| join.table == *table);
-    let counts = event.reference_count().zip(event.subject_count());
-    reads_target
-        && query.lock.is_some()
-        && !conflict.assignments.is_empty()
-        && counts.is_some_and(|(reference, subject)| 0 < reference && reference < subject)
 }
 
 /// Returns true for a change by key that finds no row on the reference.
