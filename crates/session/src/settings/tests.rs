@@ -29,7 +29,7 @@ fn local_settings_end_with_the_transaction() -> Result<()> {
     assert_eq!((settings.get("application_name")?, settings.get("MY.OWN")?), ("c", "1"));
     settings.end_local();
     assert_eq!(settings.get("application_name")?, "a");
-    assert!(settings.get("my.own").is_err());
+    assert_eq!(settings.get("my.own")?, "");
     settings.set_local("application_name", Some("d"))?;
     settings.set("application_name", Some("e"))?;
     settings.end_local();

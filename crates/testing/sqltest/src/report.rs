@@ -35,6 +35,16 @@ pub static KNOWN_DIFFERENCES: &[KnownDifference] = &[
         reason: "PostgreSQL 16 reads this spelling.",
     },
     KnownDifference {
+        subjects: &[""],
+        contains: "PostgreSQL: 22P02 invalid input syntax for type integer: \"0x10\"",
+        reason: "PostgreSQL 16 reads this spelling.",
+    },
+    KnownDifference {
+        subjects: &[""],
+        contains: "PostgreSQL: 22P02 invalid input syntax for type integer: \"1_000\"",
+        reason: "PostgreSQL 16 reads this spelling.",
+    },
+    KnownDifference {
         subjects: &["operator -(", "timestamp_mi(", "timestamptz_mi("],
         contains: "PostgreSQL: 22008 cannot subtract infinite timestamps",
         reason: "The difference is an infinite interval, as in PostgreSQL 17.",
