@@ -44,6 +44,8 @@ jobs:
         timeout-minutes: 330
         env:
           ATOLL_TEST_STRICT: 1
+          # The machine is used once.
+          CARGO_INCREMENTAL: 0
           COMMANDS: ${{ inputs.commands }}
         run: eval "$COMMANDS"
       - if: failure() && inputs.findings != ''
