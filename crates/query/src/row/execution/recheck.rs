@@ -241,8 +241,11 @@ fn matches_by_own_values(plan: &RowPlan) -> bool {
         });
         !may_read && !input.is_volatile()
     };
+    // A joined input need not be a table. A changed row is still rechecked only with its earlier matches.
+    let has_other_rows = |operator: &&Relation| matches!(operator, Relation::With(..) | Relation::Join(_));
+    let operators = plan.algebra.root.operators();
     matches!(plan.algebra.command, Command::Update | Command::Delete)
         && plan.sources.scans == 1
-        && !plan.algebra.root.operators().iter().any(|operator| matches!(operator, Relation::With(..)))
-        && plan.algebra.root.operators().into_iter().all(has_fixed_condition)
+        && !operators.iter().any(has_other_rows)
+        && operators.into_iter().all(has_fixed_condition)
 }
