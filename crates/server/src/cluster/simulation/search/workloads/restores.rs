@@ -153,7 +153,8 @@ impl Restores {
             }
             let copy = SharedTable { name, ..table.clone() };
             restored.insert(table.name.clone(), tables::read(client, &copy, Format::Text).await?);
-            client.query(&format!("DROP TABLE {}", copy.name)).await?;
+            // The copy's global indexes are still being built, and one step of that can outlast a run's short timeout.
+            client.query(&format!("SET LOCAL lock_timeout = '4s'; DROP TABLE {}", copy.name)).await?;
         }
         Ok(restored)
     }
