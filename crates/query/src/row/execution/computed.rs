@@ -11,7 +11,7 @@ use crate::row::state::environment::StatementEnvironment;
 use crate::row::tables::index_keys::{columns_of, hidden_value, read_columns};
 use crate::schema::{DEFINITION_SETTINGS, has_other_sort_keys};
 use atoll_model::datetime::XmlInput;
-use atoll_model::{Error, ErrorKind, Index, KeySource, Result, Row, Table, Value, derived_values, text};
+use atoll_model::{Error, ErrorKind, Index, KeySource, Result, Row, Table, Value, text};
 use atoll_ports::cluster::{RowRules, WriteMode};
 use atoll_ports::site::RowChange;
 use atoll_ports::work;
@@ -131,6 +131,11 @@ impl<'a> Computer<'a> {
         Ok(read_columns(bound).into_iter().map(|at| self.visible[at]).collect())
     }
 
+    /// Returns false if an index can be computed for any row.
+    pub(crate) fn may_fail(&self, index: &Index) -> bool {
+        self.bound.computed.index(&index.name).is_none_or(ComputedIndex::may_fail)
+    }
+
     /// Replaces the hidden columns in the detail of a unique violation, which one of `rows` has caused.
     pub(crate) async fn with_declared_key(&self, error: Error, rows: &[Row]) -> Error {
         let Some((index, row)) = self.violating_row(&error, rows) else { return error };
@@ -213,9 +218,6 @@ impl<'a> Computer<'a> {
         }
         let bound = self.bound.computed.index(&index.name).ok_or_else(|| unbound(self.table))?;
         let read = read_columns(bound);
-        // A row for which an expression fails must not move to a fragment that the build has already checked.
-        let is_unchecked = index.removals.is_some() && derived_values::marks_earlier_rows(self.table, index);
-        let placement = if is_unchecked { self.table.placement_positions() } else { Vec::new() };
         for (old, row) in rows {
             // An expression can tell 0 from -0, which are equal values.
             let is_kept = |old: &Value, new: &Value| old == new && !has_float_zero(new);
@@ -223,8 +225,7 @@ impl<'a> Computer<'a> {
             // A statement that assigns one input reads all.
             let has_unread = inputs().any(|at| row[at].is_unread());
             let is_same = |old: &Value, new: &Value| is_kept(old, new) || (has_unread && old.is_same_as(new));
-            let compared = || inputs().chain(placement.iter().copied().filter(|_| !has_unread));
-            if old.is_some_and(|old| compared().all(|at| is_same(&old[at], &row[at]))) {
+            if old.is_some_and(|old| inputs().all(|at| is_same(&old[at], &row[at]))) {
                 continue;
             }
             if has_other_sort_keys(index, &self.bound.computed) {

@@ -18,7 +18,8 @@ use atoll_ports::join::join_all;
 use atoll_ports::progress::Progress;
 use atoll_ports::site::{KeyRange, LockMode, LockWait, RowChange, ScanRequest};
 use atoll_ports::task::delay_point;
-use futures::TryStreamExt;
+use futures::stream::{self, BoxStream};
+use futures::{StreamExt as _, TryStreamExt as _};
 use std::collections::VecDeque;
 use std::ops::Bound;
 use std::sync::Arc;
@@ -138,38 +139,35 @@ impl<'a> IndexBuild<'a> {
         columns.extend(self.index.columns.iter().filter_map(|id| self.table.position(*id)));
         columns.sort_unstable();
         columns.dedup();
-        for position in 0..self.table.fragments.len() {
-            let mut batches = self.cx.txn.scan(&self.fragment(position), request(columns.clone()))?.1;
-            while let Some(batch) = batches.try_next().await? {
-                let rows = self.rows_of(&batch, &columns)?;
-                if computer.violating_row(&error, &rows).is_some() {
-                    let error = computer.with_declared_key(error, &rows).await;
-                    return Ok(error.while_building_index(&self.index.name, self.table.name.as_str()));
-                }
-                self.cx.interrupt.check()?;
-                tokio::task::yield_now().await;
+        let mut batches = self.scan_all(&columns);
+        while let Some(batch) = batches.try_next().await? {
+            let rows = self.rows_of(&batch, &columns)?;
+            if computer.violating_row(&error, &rows).is_some() {
+                let error = computer.with_declared_key(error, &rows).await;
+                return Ok(error.while_building_index(&self.index.name, self.table.name.as_str()));
             }
         }
         Ok(error)
     }
 
-    /// Evaluates the expressions of the index for all rows.
+    /// Evaluates the expressions of the index for the rows in a consistent snapshot of all fragments, if they can fail.
     ///
     /// # Errors
     /// Also those of a scan.
-    pub async fn check_expressions(&self) -> Result<()> {
+    pub async fn check_expressions(&self, progress: &Progress) -> Result<()> {
         let computer = Computer::new(&self.plan, &self.cx, self.table)?;
+        if !computer.may_fail(self.index) {
+            return Ok(());
+        }
         let mut columns = computer.inputs(self.index)?;
         columns.extend(self.table.key_positions());
         columns.sort_unstable();
         columns.dedup();
-        for position in 0..self.table.fragments.len() {
-            let mut batches = self.cx.txn.scan(&self.fragment(position), request(columns.clone()))?.1;
-            while let Some(batch) = batches.try_next().await? {
-                let mut rows = self.rows_of(&batch, &columns)?;
-                computer.fill(std::slice::from_ref(self.index), &mut rows).await?;
-                tokio::task::yield_now().await;
-            }
+        let mut batches = self.scan_all(&columns);
+        while let Some(batch) = batches.try_next().await? {
+            let mut rows = self.rows_of(&batch, &columns)?;
+            computer.fill(std::slice::from_ref(self.index), &mut rows).await?;
+            progress.add_rows(batch.num_rows() as u64);
         }
         Ok(())
     }
@@ -237,24 +235,33 @@ impl<'a> IndexBuild<'a> {
     pub async fn has_pending_rows(&self, progress: &Progress) -> Result<bool> {
         let flag = self.index.hidden_column(HiddenValue::Pending).and_then(|id| self.table.position(id));
         let Some(flag) = flag else { return Ok(false) };
+        let columns = if self.is_partial() { self.examined_columns()? } else { vec![flag] };
+        let flag_column = columns.partition_point(|position| *position < flag);
+        let mut batches = self.scan_all(&columns);
+        while let Some(batch) = batches.try_next().await? {
+            let has_flags = batch.column(flag_column).null_count() < batch.num_rows();
+            if has_flags && !self.outdated(self.rows_of(&batch, &columns)?).await?.is_empty() {
+                return Ok(true);
+            }
+            progress.add_rows(batch.num_rows() as u64);
+        }
+        Ok(false)
+    }
+
+    /// Reads some columns of all fragments in one snapshot, and lets other tasks run between the batches.
+    fn scan_all(&self, columns: &[usize]) -> BoxStream<'_, Result<RecordBatch>> {
         let fragments: Vec<_> = (0..self.table.fragments.len()).map(|position| self.fragment(position)).collect();
+        // The snapshot covers the sites that are known before the first read.
         for fragment in &fragments {
             self.cx.txn.site_for_read(fragment);
         }
-        let columns = if self.is_partial() { self.examined_columns()? } else { vec![flag] };
-        let flag_column = columns.partition_point(|position| *position < flag);
-        for fragment in &fragments {
-            let mut batches = self.cx.txn.scan(fragment, request(columns.clone()))?.1;
-            while let Some(batch) = batches.try_next().await? {
-                let has_flags = batch.column(flag_column).null_count() < batch.num_rows();
-                if has_flags && !self.outdated(self.rows_of(&batch, &columns)?).await?.is_empty() {
-                    return Ok(true);
-                }
-                progress.add_rows(batch.num_rows() as u64);
-                tokio::task::yield_now().await;
-            }
-        }
-        Ok(false)
+        let request = request(columns.to_vec());
+        let scan = move |fragment: FragmentRef| self.cx.txn.scan(&fragment, request.clone()).map(|(_, rows)| rows);
+        let pause = move |batch: RecordBatch| async move {
+            tokio::task::yield_now().await;
+            self.cx.interrupt.check().map(|()| batch)
+        };
+        stream::iter(fragments).map(scan).try_flatten().and_then(pause).boxed()
     }
 
     fn fragment(&self, position: usize) -> FragmentRef {

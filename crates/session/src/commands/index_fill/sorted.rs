@@ -81,20 +81,22 @@ impl Fill<'_> {
             fills.push(self.fill_trees(queue));
         }
         let has_sorted_all = try_join_all(fills).await?.into_iter().all(|has_sorted| has_sorted);
-        self.check_copied_rows(&table, has_sorted_all).await?;
+        self.check_expressions(has_sorted_all.then_some(&*table)).await?;
         self.check_all_fragments().await
     }
 
-    /// Checks the expressions if a move or a split has kept rows of the table `sorted` from being sorted. Their copies
-    /// have NULL if an expression [fails](derived_values::Derivation), and only a sort reports that.
-    async fn check_copied_rows(self, sorted: &Table, has_sorted_all: bool) -> Result<()> {
+    /// Checks the expressions for all rows, unless the sort of the only fragment of the table `sorted` has done that.
+    /// A row for which one [fails](derived_values::Derivation) can move to a fragment that is sorted already, or new.
+    async fn check_expressions(self, sorted: Option<&Table>) -> Result<()> {
         let check = |cx: StatementContext| async move {
             let (table, index) = self.resolve(&cx.catalog())?;
             let is_derived = index.removals.is_some() && derived_values::marks_earlier_rows(&table, &index);
-            if !is_derived || (has_sorted_all && fragment_ids(&table) == fragment_ids(sorted)) {
+            let is_checked = sorted.and_then(only_fragment).is_some_and(|id| only_fragment(&table) == Some(id));
+            if !is_derived || is_checked {
                 return Ok(());
             }
-            start_build(&cx, &table, &index)?.check_expressions().await
+            index_progress::begin_validation(self.progress, index_progress::estimated_rows(&cx, &table));
+            start_build(&cx, &table, &index)?.check_expressions(self.progress).await
         };
         phase::run(self.cx, check).await
     }
@@ -222,8 +224,11 @@ impl Fill<'_> {
     }
 }
 
-fn fragment_ids(table: &Table) -> Vec<FragmentId> {
-    table.fragments.iter().map(|fragment| fragment.id).collect()
+fn only_fragment(table: &Table) -> Option<FragmentId> {
+    match table.fragments.as_slice() {
+        [fragment] => Some(fragment.id),
+        _ => None,
+    }
 }
 
 /// Reads up to `count` batches.

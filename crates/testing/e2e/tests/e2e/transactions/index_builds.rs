@@ -211,16 +211,14 @@ fn derived_keys_are_unique_and_are_restored_from_earlier_rows() {
     let atoll = Atoll::start();
     let mut client = connect(&atoll);
     let repository = tempfile::tempdir().expect("should create a directory");
-    run(&mut client, "CREATE TABLE t (id int PRIMARY KEY, n int, s text, note text) WITH (fragments = 3)");
+    run(&mut client, "CREATE TABLE t (id int PRIMARY KEY, n int, s text) WITH (fragments = 3)");
     run(&mut client, "INSERT INTO t SELECT g, g, 'S' || g FROM generate_series(0, 99) g UNION SELECT 100, 1, 's1'");
     run(&mut client, &format!("CREATE REPOSITORY r OPTIONS (url '{}', log 'on')", repository.path().display()));
     run(&mut client, "BACKUP TO r");
 
     assert_eq!(expect_sql_error(&mut client, CREATE).0, "22012");
-    // The row for which an expression fails must stay in its fragment, or a running build could miss it.
-    assert_eq!(expect_sql_error(&mut client, "UPDATE t SET id = -1 WHERE id = 0").0, "22012");
-    // This stores hidden values in that row.
-    run(&mut client, "UPDATE t SET note = 'x' WHERE id = 0");
+    // This stores hidden values in the row for which an expression fails.
+    run(&mut client, "UPDATE t SET id = -1 WHERE id = 0");
     assert_eq!(expect_sql_error(&mut client, "REINDEX INDEX CONCURRENTLY i").0, "22012");
     run(&mut client, "DELETE FROM t WHERE n = 0");
     assert_eq!(expect_sql_error(&mut client, "REINDEX INDEX CONCURRENTLY i").0, "23505");
@@ -244,25 +242,30 @@ fn derived_keys_are_unique_and_are_restored_from_earlier_rows() {
 }
 
 #[test]
-fn expression_fails_for_a_row_whose_fragment_moves_during_the_build() {
-    const CREATE: &str = "CREATE INDEX CONCURRENTLY i ON t (id, (100 / n), md5(repeat(id::text, 2000)))";
+fn expression_fails_for_a_row_that_moves_during_the_build() {
+    const CREATE: &str = "CREATE INDEX CONCURRENTLY i ON t (id, (100 / (2 - p)), md5(repeat(id::text, 2000)))";
     let atoll = Atoll::start();
     let mut builder = connect(&atoll);
     let mut mover = connect(&atoll);
     run(&mut mover, "CREATE SITE b ENGINE embedded");
-    run(
-        &mut mover,
-        "CREATE TABLE t (id int PRIMARY KEY, n int) PARTITION BY RANGE (id);
-         CREATE TABLE t1 PARTITION OF t FOR VALUES FROM (0) TO (5000) TABLESPACE main;
-         CREATE TABLE t2 PARTITION OF t FOR VALUES FROM (5000) TO (6000) TABLESPACE main",
-    );
-    run(&mut mover, "INSERT INTO t SELECT g, 5000 - g FROM generate_series(1, 5000) g");
-    thread::scope(|scope| {
-        let build = scope.spawn(|| expect_sql_error(&mut builder, CREATE).0);
-        while !build.is_finished() && rows(&mut mover, PHASE) != ["sorting index entries"] {}
-        run(&mut mover, "MOVE FRAGMENT t2 TO b");
-        assert_eq!(build.join().expect("the build should fail"), "22012");
-    });
+    for movement in ["UPDATE p SET part = 1 WHERE id = 2", "MOVE FRAGMENT p2 TO b"] {
+        run(
+            &mut mover,
+            "CREATE TABLE p (id int PRIMARY KEY, part int) PARTITION BY LIST (part);
+             CREATE TABLE p1 PARTITION OF p FOR VALUES IN (1) TABLESPACE main;
+             CREATE TABLE p2 PARTITION OF p FOR VALUES IN (2) TABLESPACE main;
+             CREATE TABLE t (id int PRIMARY KEY, p int REFERENCES p) WITH (colocate_with = 'p', colocate_on = 'p')",
+        );
+        run(&mut mover, "INSERT INTO p VALUES (1, 1), (2, 2)");
+        run(&mut mover, "INSERT INTO t SELECT g, 1 + g / 5000 FROM generate_series(1, 5000) g");
+        thread::scope(|scope| {
+            let build = scope.spawn(|| expect_sql_error(&mut builder, CREATE).0);
+            while !build.is_finished() && rows(&mut mover, PHASE) != ["sorting index entries"] {}
+            run(&mut mover, movement);
+            assert_eq!(build.join().expect("the build should fail"), "22012", "{movement}");
+        });
+        run(&mut mover, "DROP TABLE t, p");
+    }
 }
 
 #[test]
