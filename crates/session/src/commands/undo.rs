@@ -9,7 +9,7 @@ use crate::statement::StatementContext;
 use crate::statement::logged_changes::{TableKind, qualified_name};
 use atoll_backup::log::{EarlierRow, visit_earlier_rows};
 use atoll_model::{
-    Catalog, Column, Error, ErrorKind, RelationId, Result, Row, SqlType, Table, TriggerFiring, Value, text,
+    Catalog, Column, Error, ErrorKind, FragmentId, RelationId, Result, Row, SqlType, Table, TriggerFiring, Value, text,
 };
 use atoll_ports::change_log::LogPosition;
 use atoll_ports::cluster::TableLock;
@@ -19,7 +19,7 @@ use atoll_query::row::{self, RunContext};
 use atoll_query::rows::number;
 use atoll_sql::syntax::build;
 use atoll_sql::syntax::tree::{ExprKind, Name};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 const TAG: &str = "UNDO TRANSACTION";
@@ -52,6 +52,12 @@ pub(super) async fn run(cx: &StatementContext, id: &str, options: &[(Name, Strin
     check_tables(cx, &logged, &changes)?;
     add_removed_values(&run, &log, position, &mut changes).await?;
     lock_tables(cx, &logged, &changes).await?;
+    let replaced = tables_with_new_fragments(&cx.catalog(), &changes);
+    if !replaced.is_empty() {
+        Box::pin(check_not_rewritten(cx, &run, position, &replaced)).await?;
+        // The tables stay locked, but the snapshot may have become old.
+        lock_tables(cx, &logged, &changes).await?;
+    }
 
     let definitions = cx.definitions();
     let caller = Caller { cx: &run, definitions: &definitions, identity: cx.identity(), role: cx };
@@ -215,6 +221,37 @@ async fn add_removed_values(
         }
     };
     visit_earlier_rows(&log.store, position, &tables, &mut visit).await
+}
+
+/// Returns the changed tables that have kept none of their fragments. Only those can have been rewritten.
+fn tables_with_new_fragments(catalog: &Catalog, changes: &NetChanges) -> Vec<Arc<Table>> {
+    let mut tables = Vec::new();
+    for changed in changes.tables() {
+        let Some(table) = catalog.tables().get(&changed.logged.id) else { continue };
+        let earlier: BTreeSet<FragmentId> = changed.logged.fragments.iter().map(|fragment| fragment.id).collect();
+        if !table.fragments.iter().any(|fragment| earlier.contains(&fragment.id)) {
+            tables.push(table.clone());
+        }
+    }
+    tables
+}
+
+/// Searches the log after `position` for a rewrite of one of `tables`. A rewrite can compute new values for all rows,
+/// as with USING, and leave no trace of that in the definition. A restored row would lack those values.
+async fn check_not_rewritten(
+    cx: &StatementContext,
+    run: &RunContext,
+    position: LogPosition,
+    tables: &[Arc<Table>],
+) -> Result<()> {
+    let mut log = ArchivedLog::open(&cx.shared, &|_| false).await?;
+    let times = position.stamp.time..=i64::MAX;
+    while let Some(later) = log.next(&times, run).await? {
+        if let Some(table) = tables.iter().find(|table| later.rewritten.contains(&table.id)) {
+            return Err(refusal(&format!("table \"{}\" has been rewritten since", table.name)).hint(RESTORE_HINT));
+        }
+    }
+    Ok(())
 }
 
 /// Locks the tables, under definitions that have passed the checks.

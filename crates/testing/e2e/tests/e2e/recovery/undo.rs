@@ -221,6 +221,20 @@ fn refuses_after_later_changes_and_checks_constraints() {
         let transaction = commit(client, sql);
         assert!(expect_sql_error(client, &undo(&transaction)).1.contains("DDL or TRUNCATE"), "{sql}");
     }
+
+    // All these give the table new fragments, but only the rewrites compute values that a restored row would lack.
+    run(client, "CREATE TABLE prices (id int PRIMARY KEY, v int); INSERT INTO prices VALUES (1, 1), (2, 2), (3, 3)");
+    for (id, rewrite) in [
+        (1, "ALTER TABLE prices ALTER v TYPE bigint USING v * 100"),
+        (2, "ALTER TABLE prices ADD w float8 DEFAULT random(); ALTER TABLE prices ALTER w DROP DEFAULT"),
+    ] {
+        let transaction = commit(client, &format!("DELETE FROM prices WHERE id = {id}"));
+        run(client, rewrite);
+        assert!(expect_sql_error(client, &undo(&transaction)).1.contains("rewritten since"), "{rewrite}");
+    }
+    let transaction = commit(client, "DELETE FROM prices");
+    run(client, "TRUNCATE prices");
+    assert_eq!(rows(client, &undo(&transaction)), ["public.prices,1,0,0"]);
 }
 
 #[test]
