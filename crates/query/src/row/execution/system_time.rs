@@ -48,7 +48,7 @@ impl RunContext {
     }
 
     /// Corrects the result of `partition_oid`, which follows the current bounds, if the statement reads partitions that
-    /// have since been detached or dropped.
+    /// have since been detached, dropped, split or merged.
     pub(crate) fn partition_as_read(&self, cx: &CallContext<'_>, arguments: &[Datum], current: Datum) -> Result<Datum> {
         let Some((Datum::Oid(oid), values)) = arguments.split_first() else { return Ok(current) };
         let Some(table) = cx.catalog.tables().get(&RelationId(*oid)) else { return Ok(current) };
@@ -58,15 +58,18 @@ impl RunContext {
         };
         let current_oid = if let Datum::Oid(own) = &current { Some(*own) } else { None };
         let partition_for = |reader: &RunContext| -> Result<Option<u32>> {
-            // A repartition has moved the rows to the current partitions.
-            let earlier = reader.txn.earlier_layout(table);
-            let earlier = earlier.filter(|own| own.repartitioning.generation == table.repartitioning.generation);
-            let Some(earlier) = earlier else { return Ok(current_oid) };
-            if earlier.fragmentation_positions() != table.fragmentation_positions() {
+            let Some(earlier) = reader.txn.earlier_layout(table) else { return Ok(current_oid) };
+            // The arguments are the values of the current key.
+            let key = table.fragmentation_positions();
+            let has_values = earlier.fragmentation_positions().iter().all(|position| key.contains(position));
+            // Only a repartition can give partitions to a table that had none.
+            let had_partitions = earlier.repartitioning.generation == table.repartitioning.generation
+                || cx.catalog.placement().has_declared_fragments(&earlier);
+            if !has_values || !had_partitions {
                 return Err(unknown());
             }
             let Some(bound) = cx.relations.table(&table.name) else { return Ok(current_oid) };
-            let keys = PartitionKeys::new(&earlier, &bound);
+            let keys = PartitionKeys::new(table, &bound);
             let position = keys.partition(&earlier, values.iter(), cx.session.interrupt())?;
             Ok(position.map(|position| earlier.fragments[position].oid()))
         };

@@ -91,7 +91,11 @@ fn check_reads_across_ddl(writer: &mut Client, reader: &mut Client) {
         "CREATE TABLE w (id int PRIMARY KEY, v varchar(3) UNIQUE, d numeric(4, 1), at timestamp(0));
          INSERT INTO w VALUES (1, 'a', 1.5, '2030-01-01'); CREATE MATERIALIZED VIEW m AS SELECT count(*) FROM w;
          CREATE TABLE p (n int) PARTITION BY LIST (n); CREATE TABLE p1 PARTITION OF p FOR VALUES IN (1);
-         CREATE TABLE p2 PARTITION OF p FOR VALUES IN (2); INSERT INTO p VALUES (1), (2)",
+         CREATE TABLE p2 PARTITION OF p FOR VALUES IN (2); INSERT INTO p VALUES (1), (2);
+         CREATE TABLE ranged (n int PRIMARY KEY) PARTITION BY RANGE (n);
+         CREATE TABLE ranged_1 PARTITION OF ranged FOR VALUES FROM (0) TO (10);
+         CREATE TABLE ranged_2 PARTITION OF ranged FOR VALUES FROM (10) TO (20);
+         INSERT INTO ranged VALUES (1), (7), (11)",
     );
     let queries = [
         "SELECT * FROM w # ORDER BY 1",
@@ -100,6 +104,7 @@ fn check_reads_across_ddl(writer: &mut Client, reader: &mut Client) {
         "SELECT * FROM p # ORDER BY 1",
         "SELECT * FROM p1 #",
         "SELECT tableoid, n FROM p # ORDER BY 2",
+        "SELECT tableoid, n FROM ranged # ORDER BY 2",
     ];
     let mut states = Vec::new();
     for change in [
@@ -111,6 +116,8 @@ fn check_reads_across_ddl(writer: &mut Client, reader: &mut Client) {
         "ALTER TABLE w ALTER id TYPE int USING id + 10",
         "CREATE TABLE p3 PARTITION OF p FOR VALUES IN (3); INSERT INTO p VALUES (3)",
         "DROP TABLE p2, p3",
+        "ALTER TABLE ranged DETACH PARTITION ranged_2",
+        "SPLIT FRAGMENT ranged_1 AT (5)",
         // The pause gives the purge two rounds.
         "SELECT pg_sleep(1)",
     ] {
