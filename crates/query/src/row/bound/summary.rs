@@ -5,6 +5,7 @@
 use super::rules::RuleCache;
 use super::trigger_columns::used_columns;
 use crate::schema::triggers_read_version;
+use crate::system::functions::routines::reads_as_stable;
 use atoll_model::{Catalog, ReferentialAction, RelationId, TriggerEvent, TriggerTiming};
 use atoll_sql::algebra::{Action, CheckedRow, ExprKind, FunctionCall, Modify, Relation};
 use atoll_sql::catalog::Volatility;
@@ -150,7 +151,8 @@ impl Summary {
         if let Some(called) = &call.routine {
             self.routines.insert(RelationId(called.routine.oid));
             self.calls_routines = true;
-            self.calls_stable_routines |= call.function.volatility == Volatility::Stable;
+            self.calls_stable_routines |=
+                call.function.volatility == Volatility::Stable || reads_as_stable(called.routine.oid);
             self.calls_volatile_routines |= call.function.volatility == Volatility::Volatile;
         }
     }

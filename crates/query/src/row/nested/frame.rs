@@ -12,6 +12,7 @@ use crate::row::state::context::RunContext;
 use crate::row::state::nesting::WaitingStatement;
 use crate::row::state::open_scans::{OpenScans, OriginalRows};
 use crate::row::triggers::{Cascades, EventQueue};
+use crate::system::functions::routines::reads_as_stable;
 use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, RelationId, Result, Row, SiteId, Table};
 use atoll_ports::cluster::{PostponedChanges, SavedSnapshot};
@@ -117,7 +118,7 @@ impl Frame {
         call: &RoutineCall,
         changes: &'a mut Vec<TableChanges>,
     ) -> Suspension<'a> {
-        let is_stable = call.routine.volatility != Volatility::Volatile;
+        let is_stable = call.routine.volatility != Volatility::Volatile || reads_as_stable(call.routine.oid);
         *self.stable_call.lock() = is_stable.then(|| self.cx.nesting.trigger_depth());
         self.suspend(changes)
     }

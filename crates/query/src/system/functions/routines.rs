@@ -14,6 +14,10 @@ static DEFINITIONS: LazyLock<HashMap<u32, Arc<Routine>>> = LazyLock::new(|| {
     catalog::all_functions().filter_map(define).collect()
 });
 
+/// The volatile functions that run their caller's query as a STABLE function would.
+const QUERY_READERS: [&str; 5] =
+    ["query_to_xml", "query_to_xmlschema", "query_to_xml_and_xmlschema", "ts_rewrite", "ts_stat"];
+
 #[derive(Clone, Copy)]
 struct Source {
     body: &'static str,
@@ -26,7 +30,7 @@ impl Source {
         let text = self.body.to_owned();
         let body = if text.starts_with("SELECT") { RoutineBody::Sql(text) } else { RoutineBody::PlPgSql(text) };
         let path = ("search_path".to_owned(), "pg_catalog, pg_temp".to_owned());
-        let is_volatile = function.volatility == Volatility::Volatile;
+        let is_volatile = function.volatility == Volatility::Volatile && !QUERY_READERS.contains(&function.name);
         Arc::new(Routine {
             id: RelationId(function.oid),
             volatility: if is_volatile { Volatility::Volatile } else { Volatility::Stable },
@@ -48,6 +52,11 @@ fn sources() -> impl Iterator<Item = (&'static str, Source)> {
 /// Returns the body and the settings of a built-in function that is written in SQL or PL/pgSQL.
 pub fn definition(oid: u32) -> Option<Arc<Routine>> {
     DEFINITIONS.get(&oid).cloned()
+}
+
+/// Returns true for a volatile function that sees the rows as they were at the start of the calling statement.
+pub(crate) fn reads_as_stable(oid: u32) -> bool {
+    DEFINITIONS.get(&oid).is_some_and(|routine| QUERY_READERS.contains(&routine.name.as_str()))
 }
 
 /// Returns true for the functions on large objects, except those that use the server's files.
