@@ -745,7 +745,10 @@ fn can_write_early(plan: &RowPlan, allows_repeated_upserts: bool) -> bool {
             let updates =
                 matches!(modify.actions.as_slice(), [(_, Action::Insert(_, Some(on)))] if on.update.is_some());
             let refers_to_itself = target.foreign_keys.iter().any(|key| key.parent == target.id);
-            allows_repeated_upserts || !(updates || refers_to_itself)
+            // A write checks the foreign keys, and the code for a later row may add the parent of an earlier one.
+            let runs_code = plan.summary.calls_volatile_routines || plan.summary.has_early_triggers;
+            let may_add_parents = runs_code && !target.foreign_keys.is_empty();
+            allows_repeated_upserts || !(updates || refers_to_itself || may_add_parents)
         }
         _ => true,
     };

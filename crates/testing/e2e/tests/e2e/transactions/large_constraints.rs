@@ -26,6 +26,24 @@ fn cascades_reach_any_number_of_children() {
 }
 
 #[test]
+fn function_of_the_last_row_can_add_the_parent_of_a_large_insert() {
+    let atoll = Atoll::start();
+    let client = &mut connect(&atoll);
+    run(
+        client,
+        "CREATE TABLE parent (id int PRIMARY KEY);
+         CREATE TABLE child (id int PRIMARY KEY, parent int REFERENCES parent, pad text);
+         CREATE FUNCTION parent_of(n int) RETURNS int LANGUAGE plpgsql
+         AS $$ BEGIN IF n = 80 THEN INSERT INTO parent VALUES (1); END IF; RETURN 1; END $$",
+    );
+    // The rows exceed the largest buffer of a statement.
+    let insert = "INSERT INTO child SELECT g, parent_of(g), repeat('x', 500000) FROM generate_series";
+    assert_eq!(expect_sql_error(client, &format!("{insert}(1, 79) g")).0, "23503");
+    run(client, &format!("{insert}(1, 80) g"));
+    assert_eq!(rows(client, "SELECT count(*) FROM child"), ["80"]);
+}
+
+#[test]
 fn cascade_follows_a_chain_of_any_length() {
     let atoll = Atoll::start();
     let client = &mut connect(&atoll);
