@@ -56,7 +56,8 @@ struct Chunk {
 
 impl Fill<'_> {
     pub(super) async fn merge_sorted_entries(self) -> Result<()> {
-        let table = self.committed_table()?;
+        let catalog = self.cx.view.session.committed_catalog();
+        let (table, _) = self.resolve(&catalog)?;
         let is_filled =
             |own: &&Index| own.is_maintained() && (own.id == self.index || own.is_order_of(Some(self.index)));
         let mut by_site: BTreeMap<SiteId, Vec<Tree>> = BTreeMap::new();
@@ -70,6 +71,11 @@ impl Fill<'_> {
                 }
             }
         }
+        // The build began on embedded sites, so an external database has got its entries with its rows.
+        let site_count = by_site.len();
+        by_site.retain(|site, _| catalog.sites().is_stored_embedded(*site));
+        let sorts_all_sites = by_site.len() == site_count;
+        drop(catalog);
         self.progress.update(|state| state.phase = IndexPhase::Building);
         self.progress.begin_phase("sorting index entries", total_rows);
         let mut queues: Vec<Vec<Tree>> = vec![Vec::new(); CONCURRENT_SITES];
@@ -81,7 +87,7 @@ impl Fill<'_> {
             fills.push(self.fill_trees(queue));
         }
         let has_sorted_all = try_join_all(fills).await?.into_iter().all(|has_sorted| has_sorted);
-        self.check_expressions(has_sorted_all.then_some(&*table)).await?;
+        self.check_expressions((sorts_all_sites && has_sorted_all).then_some(&*table)).await?;
         self.check_all_fragments().await
     }
 

@@ -107,6 +107,17 @@ fn works_on_every_engine() -> io::Result<()> {
         // MySQL cannot alter a table that the transaction has read.
         validates_all_rows(&atoll, &placement, &earlier[..if site == "my" { 2 } else { 3 }]);
     }
+
+    // A failed build can be completed after the table has moved to an external database.
+    run(&mut client, "CREATE TABLE moved (id int PRIMARY KEY, n int, s text) WITH (sites = 'main')");
+    run(&mut client, "INSERT INTO moved VALUES (1, 1, 'a'), (2, 0, 'a')");
+    assert_eq!(expect_sql_error(&mut client, "CREATE INDEX CONCURRENTLY by_s ON moved (s) WHERE 1 / n > 0").0, "22012");
+    run(&mut client, "ALTER TABLE moved SET (sites = 'pg')");
+    assert_eq!(expect_sql_error(&mut client, "REINDEX INDEX CONCURRENTLY by_s").0, "22012");
+    run(&mut client, "DELETE FROM moved WHERE id = 2");
+    run(&mut client, "REINDEX INDEX CONCURRENTLY by_s");
+    run(&mut client, "SET enable_seqscan = off");
+    assert_eq!(rows(&mut client, "SELECT id FROM moved WHERE s = 'a' AND 1 / n > 0"), ["1"]);
     Ok(())
 }
 
