@@ -125,19 +125,25 @@ fn has_several_replicas(fragment: &Fragment) -> bool {
 /// duplicates, which a new replica would reject, and a stale one would mistake for outdated rows.
 pub(crate) fn check_unfinished_unique_indexes(catalog: &Catalog, before: &Catalog) -> Result<()> {
     for (id, table) in catalog.tables.updated_since(&before.tables) {
-        let Some(index) = table.indexes.iter().find(|index| index.unique && index.removals.is_some()) else { continue };
         let Some(old) = before.tables.get(id) else { continue };
+        let Err(error) = check_may_copy_rows(table) else { continue };
         // A rekey begins only after its statement has merged all entries.
         let starts_repartition =
             old.target_fragments().is_empty() && !table.target_fragments().is_empty() && table.rekey().is_none();
         if starts_repartition || table.fragments.iter().any(has_several_replicas) {
-            let message =
-                format!("cannot copy the rows of table \"{}\" while a unique index is unfinished", table.name);
-            let hint = format!("Wait until index \"{}\" is valid, or drop it.", index.name);
-            return Err(prerequisite_error(message).hint(hint));
+            return Err(error);
         }
     }
     Ok(())
+}
+
+/// Fails while sorted entries are merged into a unique index of a table.
+pub(crate) fn check_may_copy_rows(table: &Table) -> Result<()> {
+    let Some(index) = table.indexes.iter().find(|index| index.unique && index.removals.is_some()) else {
+        return Ok(());
+    };
+    let message = format!("cannot copy the rows of table \"{}\" while a unique index is unfinished", table.name);
+    Err(prerequisite_error(message).hint(format!("Wait until index \"{}\" is valid, or drop it.", index.name)))
 }
 
 /// Ends a phase of a concurrent build. After the first, all rows are pending, unless external databases have done

@@ -223,6 +223,9 @@ fn derived_keys_are_unique_and_are_restored_from_earlier_rows() {
     run(&mut client, "DELETE FROM t WHERE n = 0");
     assert_eq!(expect_sql_error(&mut client, "REINDEX INDEX CONCURRENTLY i").0, "23505");
     assert_eq!(client.detail_and_hint().trim(), "Key (lower(s), 100 / n)=(s1, 100) is duplicated.");
+    run(&mut client, "CREATE SITE other");
+    assert_eq!(expect_sql_error(&mut client, "ALTER TABLE t SET (sites = 'other')").0, "55000");
+    run(&mut client, "DROP SITE other");
     run(&mut client, "DELETE FROM t WHERE id = 100");
     run(&mut client, "REINDEX INDEX CONCURRENTLY i");
     assert_eq!(atoll.metric(r#"database_writes_total{site="main",operation="update"}"#), 1.0);

@@ -13,7 +13,7 @@ mod regions;
 use super::groups::GroupAllocator;
 use super::{repartition_plan, replica_moves};
 use crate::catalog::apply::errors::{check_all_serve, prerequisite_error};
-use crate::catalog::apply::tables::{create, leaderless};
+use crate::catalog::apply::tables::{create, indexes, leaderless};
 use crate::{
     Allocation, Catalog, CatalogCommand, Error, ErrorKind, Fragment, FragmentId, Fragmentation, LayoutRequest,
     LayoutStep, NamedObject, PendingReplica, RelationName, Repartition, RepartitionStep, ReplicaChange, Replication,
@@ -52,6 +52,10 @@ fn begin(catalog: &mut Catalog, table: &Table, request: &LayoutRequest) -> Resul
         previous: table.fragments.iter().map(|fragment| fragment.all_replicas().collect()).collect(),
         sites: targets.into_iter().map(|target| target.replicas).collect(),
     };
+    // A background job adds the replicas, and would retry for as long as a failed build leaves its index.
+    if change.added_replicas().next().is_some() {
+        catalog.placement().co_located_tables(table.id).iter().try_for_each(|own| indexes::check_may_copy_rows(own))?;
+    }
     let mut changing = table.clone();
     changing.repartitioning.replica_change = Some(Box::new(change));
     // Validate the result like a new table, because existing fragments are exempt from the checks of quorums.
