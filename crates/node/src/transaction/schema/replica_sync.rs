@@ -96,8 +96,8 @@ impl ReplicaSync<'_> {
             let message = format!("this operation requires all replicas of leaderless table \"{}\"", table.name);
             error
                 .reworded(format!("{message}: {error}"))
-                .detail("A partitioned replica may be accepting writes.")
-                .hint("Retry when the replica is reachable or the move has finished. Use REMOVE NODE to remove a node permanently.")
+                .detail("A partitioned replica may be accepting writes, and none can catch up on rows that this transaction has locked.")
+                .hint("Retry when the replica is reachable or the move has finished, and before any write to the table. Use REMOVE NODE to remove a node permanently.")
         };
         let mut sites: Vec<SiteId> = replicas.iter().flat_map(|(_, sites)| sites).copied().collect();
         sites.sort_unstable();
