@@ -7,7 +7,7 @@ use crate::statement::StatementContext;
 use atoll_model::{Error, ErrorKind, Privileges, Result, Securable, SqlType, Table, text};
 use atoll_ports::copy::{Compression, CopyDestination, CopySource};
 use atoll_ports::progress::Command;
-use atoll_ports::session::{CopyFormat, CopyIn, CopyInput, CopyOptions, Execution, ResultColumn};
+use atoll_ports::session::{CopyFormat, CopyIn, CopyInput, CopyOptions, Execution, Notice, ResultColumn};
 use atoll_query::row::{self, AuthorizedPlan, BindOptions, BulkInsert, Principal, RouteKind, RowPlan, RunContext};
 use atoll_query::{datums, object_names, rows};
 use atoll_sql::syntax::build;
@@ -25,6 +25,7 @@ pub(crate) async fn run(
     let file = copy_files::resolve(cx, location, *from).await?;
     let (format, compression) = file_format(options, file.as_ref())?;
     let mut options = copy_options(options, format, *from)?;
+    warn_of_csv_options(cx, &statement.options, format);
     let is_file = file.is_some() || format == CopyFormat::Parquet || compression != Compression::None;
     let table_query;
     let (plan, parameters) = match relation {
@@ -272,6 +273,16 @@ fn copy_options(options: &[UtilityOption], format: CopyFormat, is_input: bool) -
         check_special_characters(&resolved)?;
     }
     Ok(resolved)
+}
+
+/// Warns of QUOTE and ESCAPE in another format than CSV. PostgreSQL rejects them, but earlier releases did not.
+fn warn_of_csv_options(cx: &StatementContext, options: &[UtilityOption], format: CopyFormat) {
+    for option in options {
+        if format != CopyFormat::Csv && matches!(option.name.as_str(), "quote" | "escape") {
+            let message = format!("COPY {} has no effect without FORMAT csv", option.name.to_uppercase());
+            cx.notice(Notice::new("WARNING", "01000", message));
+        }
+    }
 }
 
 /// Rejects the options with which the written data would be read back as other values.
