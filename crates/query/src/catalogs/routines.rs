@@ -8,8 +8,8 @@ use super::table::{Context, Declaration};
 use crate::system::reader::type_oid;
 use crate::system::{definitions as def, lookup, print, signatures};
 use atoll_model::{
-    AggregateDefinition, ParallelSafety, ParameterMode, RelationId, Routine, RoutineBody, RoutineKind, SchemaId,
-    Securable, SupportFunction, Volatility,
+    AggregateDefinition, FinishModify, ParallelSafety, ParameterMode, RelationId, Routine, RoutineBody, RoutineKind,
+    SchemaId, Securable, SupportFunction, Volatility,
 };
 use atoll_sql::catalog::reference::{BuiltInRows, uncallable_functions};
 use atoll_sql::catalog::{self, FunctionKind, TypeId};
@@ -79,16 +79,28 @@ fn aggregates() -> Declaration {
         aggfnoid: regproc = regproc(cx, oid), aggkind: char = 'n', aggnumdirectargs: int2 = 0,
         aggtransfn: regproc = support(cx, own.map(|own| own.transition)),
         aggfinalfn: regproc = support(cx, own.and_then(|own| own.finish)),
-        aggcombinefn: regproc = "-", aggserialfn: regproc = "-", aggdeserialfn: regproc = "-",
+        aggcombinefn: regproc = support(cx, own.and_then(|own| own.tuning.combine)),
+        aggserialfn: regproc = "-", aggdeserialfn: regproc = "-",
         aggmtransfn: regproc = support(cx, moving.map(|own| own.transition)),
         aggminvtransfn: regproc = support(cx, moving.and_then(|own| own.inverse)),
         aggmfinalfn: regproc = support(cx, moving.and_then(|own| own.finish)),
         aggfinalextra: bool = own.is_some_and(|own| own.finish_extra),
-        aggmfinalextra: bool = moving.is_some_and(|own| own.finish_extra), aggfinalmodify: char = 'r',
-        aggmfinalmodify: char = 'r', aggsortop: oid = 0, aggtranstype: oid = own.map_or(0, |own| type_oid(own.state)),
-        aggtransspace: int4 = 0, aggmtranstype: oid = moving.map_or(0, |own| type_oid(own.state)),
-        aggmtransspace: int4 = 0, agginitval: text = own.and_then(|own| own.initial.as_ref()),
+        aggmfinalextra: bool = moving.is_some_and(|own| own.finish_extra), aggfinalmodify: char = modify_code(own),
+        aggmfinalmodify: char = modify_code(moving), aggsortop: oid = 0,
+        aggtranstype: oid = own.map_or(0, |own| type_oid(own.state)),
+        aggtransspace: int4 = own.map_or(0, |own| own.tuning.state_bytes),
+        aggmtranstype: oid = moving.map_or(0, |own| type_oid(own.state)),
+        aggmtransspace: int4 = moving.map_or(0, |own| own.tuning.state_bytes),
+        agginitval: text = own.and_then(|own| own.initial.as_ref()),
         aggminitval: text = moving.and_then(|own| own.initial.as_ref()),
+    }
+}
+
+fn modify_code(definition: Option<&AggregateDefinition>) -> char {
+    match definition.map(|own| own.tuning.finish_modify) {
+        None | Some(FinishModify::ReadOnly) => 'r',
+        Some(FinishModify::Shareable) => 's',
+        Some(FinishModify::ReadWrite) => 'w',
     }
 }
 

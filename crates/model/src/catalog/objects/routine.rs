@@ -161,6 +161,38 @@ pub struct AggregateDefinition {
     /// The definition for window frames whose start moves.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub moving: Option<Box<AggregateDefinition>>,
+    /// The options that only the catalogs show.
+    #[serde(default, skip_serializing_if = "AggregateTuning::is_default")]
+    pub tuning: AggregateTuning,
+}
+
+/// The options of an aggregate that PostgreSQL's planner uses. They are recorded for dumps, and have no effect.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct AggregateTuning {
+    /// Merges two states.
+    pub combine: Option<SupportFunction>,
+    /// The estimated size of the state in bytes, or 0.
+    pub state_bytes: i32,
+    /// What the final function does to the state.
+    pub finish_modify: FinishModify,
+}
+
+impl AggregateTuning {
+    fn is_default(&self) -> bool {
+        *self == AggregateTuning::default()
+    }
+}
+
+/// The option FINALFUNC_MODIFY of an aggregate.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub enum FinishModify {
+    /// READ_ONLY
+    #[default]
+    ReadOnly,
+    /// SHAREABLE
+    Shareable,
+    /// READ_WRITE
+    ReadWrite,
 }
 
 /// A function that an aggregate, an operator or a cast calls.
@@ -251,7 +283,8 @@ impl Routine {
 
     /// Returns the user-defined functions of an aggregate, an operator or a cast.
     pub fn support_functions(&self) -> impl Iterator<Item = RelationId> {
-        let all = self.aggregate_modes().flat_map(|own| [Some(own.transition), own.finish, own.inverse]);
+        let all =
+            self.aggregate_modes().flat_map(|own| [Some(own.transition), own.finish, own.inverse, own.tuning.combine]);
         all.chain([self.implementation()])
             .filter_map(|function| if let Some(SupportFunction::Defined(id)) = function { Some(id) } else { None })
     }

@@ -6,7 +6,7 @@ use crate::catalogs::types::domain_default;
 use crate::system::addresses::domain_checks;
 use crate::system::print::{self, clause, commas, when};
 use crate::system::{lookup, signatures};
-use atoll_model::{Collation, Routine, RoutineBody, TypeKind, UserType};
+use atoll_model::{Collation, FinishModify, Routine, RoutineBody, TypeKind, UserType};
 use atoll_sql::syntax::{build, quote_identifier};
 
 pub(super) fn user_type(cx: &Context<'_>, ty: &UserType) -> Vec<String> {
@@ -72,14 +72,22 @@ pub(super) fn routine(cx: &Context<'_>, routine: &Routine) -> String {
     }
     let function = |function| lookup::function_name(cx.reader, support_oid(function));
     let modes = routine.aggregate_modes().zip(["", "m"]).map(|(own, prefix)| {
+        let modify = match own.tuning.finish_modify {
+            FinishModify::ReadOnly => "",
+            FinishModify::Shareable => "shareable",
+            FinishModify::ReadWrite => "read_write",
+        };
         format!(
-            "{prefix}stype = {}{}{}{}{}{}",
+            "{prefix}stype = {}{}{}{}{}{}{}{}{}",
             cx.reader.plain_type(own.state),
             clause(&format!(", {prefix}sfunc = "), function(own.transition), ""),
             clause(", minvfunc = ", own.inverse.and_then(function), ""),
             clause(&format!(", {prefix}finalfunc = "), own.finish.and_then(function), ""),
             when(own.finish_extra, &format!(", {prefix}finalfunc_extra")),
             clause(&format!(", {prefix}initcond = "), own.initial.as_deref().map(build::string), ""),
+            clause(", combinefunc = ", own.tuning.combine.and_then(function), ""),
+            when(own.tuning.state_bytes != 0, &format!(", {prefix}sspace = {}", own.tuning.state_bytes)),
+            when(!modify.is_empty(), &format!(", {prefix}finalfunc_modify = {modify}")),
         )
     });
     format!("CREATE AGGREGATE {} ({})", signature(cx, routine), commas(modes))

@@ -6,7 +6,8 @@ use super::errors::{invalid, with_context};
 use super::{options, signature};
 use crate::ddl::Binder;
 use atoll_model::{
-    AggregateDefinition, Error, ErrorKind, Result, Routine, RoutineBody, RoutineKind, TypeRef, Volatility,
+    AggregateDefinition, AggregateTuning, Error, ErrorKind, FinishModify, Result, Routine, RoutineBody, RoutineKind,
+    TypeRef, Volatility,
 };
 use atoll_query::schema::DEFINITION_SETTINGS;
 use atoll_sql::algebra::Callee;
@@ -21,7 +22,7 @@ const OPTIONS: [&str; 13] = [
     "mstype", "mfinalfunc", "mfinalfunc_extra", "minitcond",
 ];
 
-/// The options that only offer faster ways to the same result. They are ignored.
+/// The options that only offer faster ways to the same result. They have no effect, so invalid values are ignored.
 #[rustfmt::skip]
 const OPTIMIZATIONS: [&str; 8] = [
     "sspace", "sortop", "finalfunc_modify", "combinefunc", "serialfunc", "deserialfunc", "msspace", "mfinalfunc_modify",
@@ -136,10 +137,24 @@ fn define_mode(
     let finish = get("finalfunc").map(|name| support(name, &types[..if finish_extra { types.len() } else { 1 }]));
     let (finish, result) = finish.transpose()?.unzip();
 
+    let combine = get("combinefunc").and_then(|name| support(name, &[state.clone(), state.clone()]).ok());
+    let tuning = AggregateTuning {
+        combine: combine.filter(|(_, ty)| ty.is_same(&state)).map(|(function, _)| function.reference()),
+        state_bytes: get("sspace").and_then(|value| options::text(value).parse().ok()).unwrap_or(0),
+        finish_modify: match get("finalfunc_modify").map(options::text).as_deref() {
+            Some("shareable") => FinishModify::Shareable,
+            Some("read_write") => FinishModify::ReadWrite,
+            _ => FinishModify::ReadOnly,
+        },
+    };
+    // A node of release 0.5 would not protect the combine function from being dropped.
+    let tuning = if binder.is_upgraded { tuning } else { AggregateTuning::default() };
+
     let transition = transition.reference();
     let finish = finish.as_ref().map(Callee::reference);
     let state = state.reference();
     let inverse = inverse.as_ref().map(Callee::reference);
-    let definition = AggregateDefinition { transition, finish, finish_extra, state, initial, inverse, moving: None };
+    let definition =
+        AggregateDefinition { transition, finish, finish_extra, state, initial, inverse, moving: None, tuning };
     Ok((definition, result.map_or(state, |ty| ty.reference())))
 }

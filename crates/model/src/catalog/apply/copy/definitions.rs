@@ -49,7 +49,7 @@ pub(super) fn routine(ids: &CopiedIds, old: &Routine) -> Routine {
 fn translate_aggregate(ids: &CopiedIds, definition: &mut AggregateDefinition) {
     definition.state = ids.type_ref(definition.state);
     translate_function(ids, &mut definition.transition);
-    for function in definition.finish.iter_mut().chain(&mut definition.inverse) {
+    for function in definition.finish.iter_mut().chain(&mut definition.inverse).chain(&mut definition.tuning.combine) {
         translate_function(ids, function);
     }
     if let Some(moving) = &mut definition.moving {
