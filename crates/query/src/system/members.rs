@@ -188,10 +188,17 @@ impl<'a> TableEntry<'a> {
         derived_oid(first, self.parent().unwrap_or(self).oid(), number)
     }
 
+    /// Returns the definition of the primary key under which the rows are stored.
+    fn key_definition(self) -> IndexDefinition<ColumnId> {
+        let table = self.table;
+        let names = self.catalog.annotations().properties_of(table.id).key_include;
+        let include = names.iter().filter_map(|name| Some(table.columns[table.position_of(name)?].id)).collect();
+        IndexDefinition { include, ..IndexDefinition::plain(&table.key, true) }
+    }
+
     pub fn indexes(self) -> Vec<IndexEntry<'a>> {
         let table = self.table;
-        let key =
-            table.primary_key.iter().map(|name| (0, name, Cow::Owned(IndexDefinition::plain(&table.key, true)), true));
+        let key = table.primary_key.iter().map(|name| (0, name, Cow::Owned(self.key_definition()), true));
         let others = table.declared_indexes().map(|index| {
             let number = 1 + u32::from(index.id.0).saturating_sub(1) % (OIDS_PER_RELATION - 1);
             (number, &index.name, without_global(index.declared()), index.constraint)

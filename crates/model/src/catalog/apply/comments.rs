@@ -57,6 +57,7 @@ pub(super) fn remove_orphaned_comments(catalog: &mut Catalog, checked: &Catalog)
         let Some(table) = catalog.tables.get(id) else { return false };
         own.clustered_index = own.clustered_index.take().filter(|name| table.index_names().any(|other| other == name));
         own.no_inherit.retain(|name| table.has_constraint(name));
+        own.key_include.retain(|name| table.primary_key.is_some() && table.position_of(name).is_some());
         own.of_type = own.of_type.filter(|ty| catalog.types.contains_key(ty));
         *own != TableProperties::default()
     });

@@ -149,7 +149,11 @@ fn rename_column(catalog: &mut Catalog, id: RelationId, column: ColumnId, to: &s
             renamed_table(&mut catalog.tables, id)?.columns.iter_mut().find(|c| c.id == column).map(|c| &mut c.name)
         }
     };
-    *name.ok_or_else(|| unexpected_object(&ObjectId::Column(id, column)))? = to.into();
+    let name = name.ok_or_else(|| unexpected_object(&ObjectId::Column(id, column)))?;
+    let from = std::mem::replace(name, to.into());
+    if let Some(properties) = catalog.annotations.properties.get_mut(&id) {
+        replace(properties.key_include.iter_mut(), &from, to);
+    }
     Ok(())
 }
 

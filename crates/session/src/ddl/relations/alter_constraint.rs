@@ -13,7 +13,7 @@ use crate::ddl::table_parts::{constraint, table_constraint};
 use crate::ddl::{Binder, BoundDdl, DdlStep};
 use atoll_model::{
     BLOBS_TABLE, CatalogCommand, Error, ErrorKind, IndexDefinition, NewIndex, ObjectCommand, ObjectId, Result, Table,
-    TableChange, Value, choose_name,
+    TableChange, TableProperties, Value, choose_name,
 };
 use atoll_sql::syntax::build;
 use atoll_sql::syntax::tree::{
@@ -86,6 +86,7 @@ pub(super) fn add(
     let mut preview = CatalogPreview::new(binder, bound);
     let mut index_comment = None;
     let mut index_dependencies = vec![];
+    let mut key_include = index_constraint::included_in_key(binder, syntax);
     let resolved = if let ConstraintKind::PrimaryKey(key) | ConstraintKind::Unique(key) = &syntax.kind
         && let Some(existing) = &key.existing_index
     {
@@ -100,6 +101,9 @@ pub(super) fn add(
             index_dependencies.extend(index.name.clone().map(|name| (name, extension)));
         }
         if matches!(syntax.kind, ConstraintKind::PrimaryKey(_)) {
+            if binder.is_upgraded {
+                key_include = index.declared().include;
+            }
             Some(index_constraint::primary_key(index))
         } else if deferral.is_never() && fragment.is_none() {
             // The index keeps its layout, so it need not be dropped.
@@ -119,7 +123,12 @@ pub(super) fn add(
     let (binder, table) = preview.table_after(bound, &table.name)?;
     // The caller has written a new CHECK constraint, so it is validated with the caller's privileges.
     let validator = (!syntax.attributes.not_valid).then_some(&*binder.identity.current_user);
+    let is_stored_key = fragment.is_none() && matches!(resolved, TableConstraint::PrimaryKey { .. });
     add_resolved(&binder, table, fragment, resolved, validator, bound)?;
+    if is_stored_key && !key_include.is_empty() {
+        let properties = TableProperties { key_include, ..binder.catalog.annotations().properties_of(table.id) };
+        bound.alter(table, TableChange::SetProperties(properties));
+    }
     if let Some((name, text)) = index_comment {
         bound.object(ObjectCommand::CommentByName {
             table: table.name.clone(),

@@ -109,6 +109,9 @@ fn define(
     if create.partition_by.is_none() || options.fragments.is_some() {
         properties.no_inherit = no_inherit;
     }
+    for (constraint, _) in constraints(&create.elements) {
+        properties.key_include.extend(index_constraint::included_in_key(binder, constraint));
+    }
     types::narrow_key(binder.catalog, &mut table);
     constraint::add_supporting_indexes(binder, &mut table);
     index::bind_new_table(binder, &mut table)?;

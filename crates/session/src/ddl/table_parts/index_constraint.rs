@@ -69,6 +69,15 @@ pub(crate) fn primary_key(mut index: NewIndex) -> TableConstraint<'static> {
     TableConstraint::Unique(index)
 }
 
+/// Returns the INCLUDE columns that a primary key names, or nothing for another constraint. Rows that are stored under
+/// their key have all columns there, so the list is only recorded. A node of release 0.5 would not maintain it.
+pub(crate) fn included_in_key(binder: &Binder<'_>, syntax: &Constraint) -> Vec<String> {
+    match &syntax.kind {
+        ConstraintKind::PrimaryKey(key) if binder.is_upgraded => strings(&key.index.include),
+        _ => vec![],
+    }
+}
+
 /// Warns that a primary key which is only DEFERRABLE cannot be deferred. Rows stay stored under such a key, because
 /// sharding, co-location and leaderless replication depend on that.
 pub(crate) fn warn_of_immediate_primary_key(syntax: &Constraint, bound: &mut BoundDdl) {

@@ -586,4 +586,7 @@ pub struct TableProperties {
     pub no_inherit: Vec<String>,
     /// The composite type that defines the columns of a typed table.
     pub of_type: Option<RelationId>,
+    /// The names of the INCLUDE columns of the primary key under which the rows are stored.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub key_include: Vec<String>,
 }
