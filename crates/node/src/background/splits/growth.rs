@@ -162,7 +162,8 @@ impl SizeSplitter {
         let largest =
             tables.iter().max_by_key(|table| fragment_size(node, catalog, table, position).bytes).unwrap_or(root);
         let mut keys = execute::sample_row_keys(node, largest, position).await?;
-        if fragment_size(node, catalog, largest, position).rows < MIN_ROWS || !load::is_divisible(&keys) {
+        let min_rows = probes::threshold("splits: fewest rows of a large fragment", 4, MIN_ROWS);
+        if fragment_size(node, catalog, largest, position).rows < min_rows || !load::is_divisible(&keys) {
             probes::rare("splits: a large fragment has too few keys");
             let fragment = &root.fragments[position].name;
             tracing::info!(table = %root.name, fragment, "not splitting a large fragment, because it has too few keys");

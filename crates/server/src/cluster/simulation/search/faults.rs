@@ -96,7 +96,7 @@ impl FaultKind {
     pub fn weight(self) -> usize {
         match self {
             FaultKind::Kill | FaultKind::PowerLoss => 4,
-            FaultKind::Pause | FaultKind::Partition => 3,
+            FaultKind::Pause | FaultKind::Partition | FaultKind::FailingDisk => 3,
             FaultKind::Cut | FaultKind::OneWayCut | FaultKind::HeldMessages | FaultKind::SlowDisk => 2,
             // These have code of their own, which no other fault reaches.
             FaultKind::FullDisk | FaultKind::UnreadableDisk | FaultKind::ClockStep => 2,

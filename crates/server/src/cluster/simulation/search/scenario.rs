@@ -19,7 +19,7 @@ use crate::config::Election;
 /// The sizes of the clusters of consecutive seeds, so that a short search has several. Zero is a standalone server.
 /// Only from five nodes on can a group lose its quorum while the cluster keeps its majority. The length is a prime,
 /// so that each size meets each workload.
-const SIZES: [u16; 19] = [5, 3, 0, 3, 5, 3, 4, 5, 3, 2, 3, 5, 3, 0, 6, 3, 5, 1, 7];
+const SIZES: [u16; 19] = [3, 5, 0, 3, 5, 3, 4, 5, 3, 2, 3, 5, 3, 0, 6, 3, 5, 1, 7];
 
 /// The first seed that may draw regions. The fixed seeds are lower.
 const FIRST_REGIONAL_SEED: u64 = 1000;

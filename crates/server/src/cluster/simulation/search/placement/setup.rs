@@ -72,7 +72,7 @@ async fn change_layout(cx: &mut Context, statement: &str) -> Verdict {
 /// Draws the limits that a standalone server has too.
 async fn set_limits(cx: &mut Context) -> Verdict {
     let statements = [
-        (150, format!("ALTER CLUSTER SET split_threshold = '{}B'", one_of(&mut cx.rng, &[500, 2000]))),
+        (300, format!("ALTER CLUSTER SET split_threshold = '{}B'", one_of(&mut cx.rng, &[200, 500, 2000]))),
         (200, format!("ALTER CLUSTER SET copy_rate_limit = '{}'", one_of(&mut cx.rng, &["1MB", "1MB", "off"]))),
         // All nodes share the accounts of roles, and a kill returns nothing to them. No limit may therefore be reached.
         (150, "ALTER ROLE ALL SET atoll.max_bulk_statements = 10000".to_owned()),

@@ -75,7 +75,7 @@ const WORKLOADS: [(&str, Role, usize, Draw); 27] = [
     ("membership", Role::Operator, 150, membership::draw),
     ("slots", Role::Application, 500, slots::draw),
     ("changefeeds", Role::Application, 200, changefeeds::draw),
-    ("restores", Role::Application, 150, restores::draw),
+    ("restores", Role::Application, 260, restores::draw),
     ("undo", Role::Application, 60, undo::draw),
 ];
 

@@ -88,7 +88,7 @@ pub fn draw(shape: Shape, rng: &mut Rng) -> Option<Box<dyn Workload>> {
         has_log: rng.chance(800),
         starts_late: rng.chance(250),
         backup_share: one_of(rng, &[20, 60]),
-        restore_share: one_of(rng, &[0, 0, 20]),
+        restore_share: one_of(rng, &[0, 20, 80]),
         epoch: OnceLock::new(),
         last_copy: AtomicU64::new(0),
         records: Mutex::default(),
