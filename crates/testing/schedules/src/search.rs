@@ -62,7 +62,7 @@ impl Options {
         };
         let settings: String = variable("ATOLL_SCHEDULE_SET").unwrap_or_default();
         let theme: Option<String> = variable("ATOLL_SCHEDULE_THEME");
-        let feature = |name: &str| features::named(name).unwrap_or_else(|| panic!("\"{name}\" is not a feature"));
+        let feature = |name: &str| features::named(name).unwrap_or_else(|error| panic!("{error}"));
         let is_replay = script.is_some() || (seed.is_some() && duration.is_none());
         let scripts = match script {
             Some(path) => files_at(&path),

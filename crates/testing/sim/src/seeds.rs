@@ -104,10 +104,10 @@ pub fn explore<C: Default + AddAssign + Debug>(
         attempt(seed, Trace::Printed)?;
         return Ok(ExplorationResult { is_replay: true, ..exploration });
     }
+    let configured_seconds = env_number("ATOLL_SIM_SECONDS")?;
     for seed in campaign.regressions()? {
         attempt(seed, Trace::Off)?;
     }
-    let configured_seconds = env_number("ATOLL_SIM_SECONDS")?;
     let limit = Duration::from_secs(configured_seconds.unwrap_or(campaign.seconds));
     let first = if configured_seconds.is_some() { Rng::fresh_seed() } else { 1 };
     let started = Instant::now();

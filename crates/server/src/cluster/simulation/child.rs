@@ -68,11 +68,15 @@ where
     Ok(atoll_sim::explore(campaign(&test), |_| true, |seed| run(seed, simulation))?.total)
 }
 
+pub fn continues_after_failures() -> bool {
+    env::var_os("ATOLL_SIM_CONTINUE").is_some_and(|value| !value.is_empty() && value != "0")
+}
+
 /// Runs a simulation. Prints the nodes' log if it is a replay, or if it fails and `ATOLL_SIM_CONTINUE` is not set.
 pub fn run<T: Serialize + DeserializeOwned>(Run { seed, trace }: Run, simulation: Simulation<T>) -> Result<T, String> {
     let filter = env::var(FILTER_VARIABLE).unwrap_or_else(|_| LOG_FILTER.into());
     let (result, log) = run_child(seed, &filter, simulation).map_err(|error| error.to_string())?;
-    let ends_search = result.is_err() && env::var_os("ATOLL_SIM_CONTINUE").is_none();
+    let ends_search = result.is_err() && !continues_after_failures();
     if ends_search || trace == Trace::Printed {
         println!("{log}");
     }

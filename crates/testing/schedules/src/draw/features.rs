@@ -94,9 +94,11 @@ pub const RECHECK_THEMES: &[&[Feature]] = &[
     &[Feature::Merges, Feature::Subqueries],
 ];
 
-/// Returns the feature of statements that has this name.
-pub fn named(name: &str) -> Option<Feature> {
-    OF_STATEMENTS.iter().map(|(feature, _)| *feature).find(|feature| format!("{feature:?}") == name)
+/// Returns the feature of statements that has this name, or else a message with all names.
+pub fn named(name: &str) -> Result<Feature, String> {
+    let all: Vec<Feature> = OF_STATEMENTS.iter().map(|(feature, _)| *feature).collect();
+    let found = all.iter().find(|feature| format!("{feature:?}") == name);
+    found.copied().ok_or_else(|| format!("unknown feature {name}, expected one of {all:?}"))
 }
 
 pub fn draw(features: &[(Feature, usize)], rng: &mut Rng) -> Vec<Feature> {

@@ -36,7 +36,7 @@ const FIXED_SEEDS: u64 = 4;
 /// Runs one seed. With `ATOLL_SIM_CONTINUE`, a failure becomes a part of the report.
 fn run_seed(run: Run) -> Result<Report, String> {
     match child::run(run, simulate) {
-        Err(error) if env::var_os("ATOLL_SIM_CONTINUE").is_some() => {
+        Err(error) if child::continues_after_failures() => {
             println!("seed {}: {error}", run.seed);
             let summary = error.lines().next().unwrap_or_default().to_owned();
             Ok(Report { findings: BTreeMap::from([(run.seed, summary)]), ..Report::default() })

@@ -130,8 +130,10 @@ pub fn draw(
             let workload = draw(shape, &mut Rng::new(rng.bits()));
             drawn.extend(workload.map(|workload| NamedWorkload { name, role, workload: workload.into() }));
         }
-        if names.is_some() || drawn.iter().any(|workload| workload.role == Role::Application) {
-            return Ok((drawn, shape));
+        match names {
+            Some(names) if drawn.is_empty() => return Err(format!("none of the workloads {names:?} fits {shape:?}")),
+            None if drawn.iter().all(|workload| workload.role != Role::Application) => {}
+            _ => return Ok((drawn, shape)),
         }
     }
 }
