@@ -10,7 +10,8 @@
 //!
 //! In a covering index, the payload is instead the row, with NULL in the columns that the index does not cover.
 //!
-//! Invariant: a transaction that writes an entry holds the exclusive lock on the entry's unique values.
+//! Invariant: a transaction that adds or removes an entry holds the exclusive lock on the entry's unique values, unless
+//! it has locked the table for a build. Test: `enforces_primary_key_and_unique_indexes`.
 
 use super::derived_index::{DerivedColumn, DerivedIndex};
 use super::key::{PRESENT, describe, key_prefix, write_escaped};

@@ -1,7 +1,7 @@
 //! Builds Arrow columns directly from stored cells, without an intermediate [`Value`].
 //!
 //! Invariant: each appended value equals the result of [`super::RowReader::value`] for the same cell, in the Arrow
-//! representation given by [`SqlType::arrow`].
+//! representation given by [`SqlType::arrow`]. Tests: `row_encoding_properties_hold`, `scans_agree_with_gets`.
 
 use super::row::{Cell, corrupt, encode_row, fixed, integer_cell, next_element, numeric, utf8};
 use arrow_array::builder::{

@@ -2,6 +2,7 @@
 //!
 //! Invariant: a function that decodes a row for a caller outside this crate [completes](TableCodec::complete) it. Column
 //! segments cannot do that, so a scan of a [derived column](TableCodec::is_derived) reads rows.
+//! Checked in `codec::index_entries`. Test: `online_builds_write_no_row`.
 
 use super::codec::{IndexCodec, TableCodec};
 use super::derived_index::{DerivedColumn, DerivedIndex};

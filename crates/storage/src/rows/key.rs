@@ -1,10 +1,11 @@
-//! Order-preserving (memcomparable) key encoding.
+//! Order-preserving (memcomparable) key encoding. Below, `a` and `b` are values of one column type.
 //!
-//! Invariants, for values `a` and `b` of one column type:
+//! Invariants:
 //! - `encode(a) < encode(b)` if and only if `a` sorts before `b`. Text sorts bytewise, NaN sorts above all numbers, -0
-//!   equals 0, and NULL sorts last in nullable columns.
+//!   equals 0, and NULL sorts last in nullable columns. Test: `key_encoding_properties_hold`.
 //! - Equal values have the same encoding, even if they are written differently, as 1.0 and 1.00 are.
-//! - No encoding is a proper prefix of another.
+//!   Test: `key_encoding_properties_hold`.
+//! - No encoding is a proper prefix of another. Test: `key_encoding_properties_hold`.
 //!
 //! Concatenated columns therefore sort like tuples, and all keys with the same leading values form one contiguous byte
 //! range.

@@ -11,8 +11,8 @@
 //!
 //! The cell of an integer has the width that its column had when the row was written.
 //!
-//! Invariant: decoding arbitrary bytes returns a value or an error and never panics. Property tests and fuzzing check
-//! this.
+//! Invariant: decoding arbitrary bytes returns a value or an error and never panics.
+//! Test: `row_encoding_properties_hold`, which the fuzzer also runs.
 
 use super::key::{is_same_kind, rescale_exact};
 use atoll_model::{Error, ErrorKind, Result, SqlType, UNCONSTRAINED_SCALE, Value};

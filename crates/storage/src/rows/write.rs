@@ -6,13 +6,13 @@
 //! ([`TableCodec::lock_rows`]), at least in `NoKeyExclusive` mode.
 //!
 //! Invariant: a row is deleted, or one of its unique keys is changed, only under an `Exclusive` lock.
-//! [`TableCodec::apply`] upgrades the caller's lock if necessary.
+//! [`TableCodec::apply`] upgrades the caller's lock if necessary. Test: `row_locks::on_embedded_sites`.
 //!
 //! Invariant: in a serializable transaction, a check of a key passes only if it would also pass in the snapshot
-//! ([`check_unchanged`]).
+//! ([`check_unchanged`]). Test: `random_schedules_on_one_server`, in `serializable_write_rejects_freed_key.sql`.
 //!
 //! Invariant: a transaction with one snapshot never adds a key that a row of that snapshot still has. Its write would
-//! hide the old row in one index, but not in the others.
+//! hide the old row in one index, but not in the others. Test: `freed_keys_are_refused`.
 
 use super::codec::{IndexCodec, IndexEntry, TableCodec};
 use super::context::WriteContext;

@@ -1,7 +1,7 @@
 //! Computes the entries of one index from the stored rows, a step at a time.
 //!
 //! Invariant: the scan reads the latest rows instead of a transaction's snapshot, because the index must be complete
-//! for later transactions.
+//! for later transactions. Test: `indexes_are_built_from_the_newest_rows`.
 
 use crate::kv::{Scan, View};
 use crate::rows::codec::{IndexCodec, IndexEntry, TableCodec};

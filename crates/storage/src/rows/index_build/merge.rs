@@ -2,7 +2,9 @@
 //!
 //! Invariants:
 //! - An entry is looked up and written only under its lock.
+//!   Test: `entry_of_an_open_writer_is_merged_after_its_outcome`.
 //! - A transaction waits only for its first lock, so it causes no deadlock, and no writer waits behind another one.
+//!   Test: `entry_of_an_open_writer_is_merged_after_its_outcome`.
 
 use super::entries::{STEP_ENTRIES, duplicate_error};
 use super::removals::removal_prefix;

@@ -9,11 +9,13 @@
 //! about them cannot mistake one for a value. A caller gets the value, or an [`UnreadValue`](atoll_model::UnreadValue)
 //! if it has said that it does not need the column.
 //!
-//! Invariants (test: `rows_with_large_values_match_the_model`):
+//! Invariants:
 //! - In every snapshot, the chunks of a live column are exactly those of its references.
+//!   Checked in `write::check_chunks`. Test: `rows_with_large_values_match_the_model`.
 //! - A transaction that changes chunks also writes or deletes their row. Locks, conflicts, read sets and the tracking
-//!   of changed rows therefore cover the chunks.
+//!   of changed rows therefore cover the chunks. Checked in `write_check::check_writes`.
 //! - A value is read in the same view as its row, and checked against the reference.
+//!   Tests: `rows_with_large_values_match_the_model`, `check_finds_missing_and_orphaned_values`.
 //!
 //! Nothing reads the references of a dropped column. [`purge_column`] deletes its chunks.
 

@@ -3,6 +3,8 @@
 //!
 //! Invariant: data is deleted in or after the commit that records the deletion in the replica state. Only the commit
 //! that marks a replica invalid ([`ReplicaRole::Invalid`]) must be durable.
+//! Tests: `late_transfer_does_not_resurrect_row_after_restart`,
+//! `insert_wins_over_purged_deletion_with_future_timestamp`.
 
 use super::merge::MERGE_LOCK_TIMEOUT;
 use super::requests::REQUEST_RETENTION_MICROS;

@@ -5,6 +5,7 @@
 //!
 //! Invariant: the replica's `horizon` (an upper bound on the changes that it has) advances with the first row of a
 //! transfer. Its `clock` (up to which it has all changes) advances with the last row.
+//! Test: `replicas_converge_and_report_every_lost_update`.
 
 use super::{EncodedVersion, LeaderlessReplica, PriorRowState, decode, encode, scan_prefix, wall_clock};
 use crate::kv::{LockWait, Txn, TxnOptions};

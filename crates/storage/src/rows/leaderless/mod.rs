@@ -22,7 +22,9 @@
 //!
 //! Invariants:
 //! - A row, its index entries, its version and its log entry are written in one commit, under the row lock.
+//!   Tests: `replicas_converge_and_report_every_lost_update`, `statements_respect_in_flight_changes`.
 //! - A clock advances in the commit that writes the last of the changes that it covers.
+//!   Test: `replicas_converge_and_report_every_lost_update`.
 //! - The caller must not merge, garbage-collect or clear a replica concurrently, because no lock protects the replica
 //!   state record.
 

@@ -6,7 +6,7 @@
 //! (timestamp and site ID) then undoes its own counter increments.
 //!
 //! Invariant: a record is written, and its increments are undone, under the lock on its request ID. The increments are
-//! undone in the same commit that removes them from the record.
+//! undone in the same commit that removes them from the record. Test: `replicas_converge_and_report_every_lost_update`.
 
 use super::{LeaderlessReplica, PriorRowState, decode, encode, scan_prefix, wall_clock};
 use crate::kv::{LockMode, LockWait, Txn, TxnOptions};

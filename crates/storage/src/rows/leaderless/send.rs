@@ -2,7 +2,8 @@
 //!
 //! Invariant: a transfer is read from one snapshot. It contains the state of every item with a change that the
 //! snapshot's clock (version vector) covers and the receiver's clock does not. A row that changed many times is sent
-//! once.
+//! once, unless the changed keys exceed [`MAX_BUFFERED_KEY_BYTES`].
+//! Test: `replicas_converge_and_report_every_lost_update`.
 
 use super::{LeaderlessReplica, ROWS, TOMBSTONES, encode, parse_log_key, requests, scan_prefix};
 use crate::kv::View;

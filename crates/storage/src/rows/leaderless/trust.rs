@@ -5,7 +5,8 @@
 //! record contains the current mark. The record is written when a replica is created or has caught up.
 //!
 //! Invariant: an untrusted replica is reported as [`ReplicaRole::Invalid`] outside the store. Its rows are retained
-//! until data from a valid replica replaces them.
+//! until data from a valid replica replaces them. Tests: `rejects_reads_without_intact_replica_until_loss_is_accepted`,
+//! `restored_replica_retains_unreplicated_writes`.
 
 use super::{LeaderlessReplica, REPLICA_STATE, TRUST, decode, decode_replica_state, encode};
 use crate::kv::{LockMode, LockWait, StoredValue, Txn, TxnOptions};

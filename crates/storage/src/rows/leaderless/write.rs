@@ -1,7 +1,8 @@
 //! A transaction's writes to a replica of a leaderless table.
 //!
 //! Invariant: the stored row is derived from its new version and may differ from the input row. Its sets are sorted,
-//! and it has no siblings (concurrent conflicting values).
+//! and it has no siblings (concurrent conflicting values). Tests: `set_behaves_as_sorted_array`,
+//! `only_conflicts_create_siblings`.
 
 use super::requests::Increments;
 use super::{EncodedVersion, LOG, LeaderlessReplica, PriorRowState, VERSIONS, decode, scan_prefix};

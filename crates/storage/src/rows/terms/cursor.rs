@@ -1,7 +1,7 @@
 //! Moves forward through the entries of an inverted index, by steps or by seeks.
 //!
 //! Invariant: the transaction's read set has the terms of the search, but not the entries between them that a cursor
-//! steps over.
+//! steps over. Test: `serializable_searches_conflict_only_with_rows_that_they_would_find`.
 
 use crate::kv::{KeySpan, Scan, View};
 use crate::rows::key::{read_escaped, write_escaped};

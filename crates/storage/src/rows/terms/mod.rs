@@ -5,6 +5,7 @@
 //! sources of rows, the short ones are listed and intersected, and the others are ignored.
 //!
 //! Invariant: a scan returns each row that satisfies the search, and no row twice.
+//! Test: `term_searches_return_each_matching_row_once`.
 
 mod clause_scan;
 mod cursor;
