@@ -5,6 +5,8 @@ mod answers;
 mod application_name;
 mod buffered_writes;
 mod caches;
+#[path = "../../../node/tests/node/defects.rs"]
+mod defects;
 mod deferred_inserts;
 mod definitions;
 mod digests;

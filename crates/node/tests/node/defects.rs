@@ -9,7 +9,7 @@ use std::sync::Once;
 /// The exit code of a Rust test program after a failure.
 const FAILURE: i32 = 101;
 
-/// Call this before a node is opened. The tests of `session` and `peers` include this file too.
+/// Call this before a node or a store is opened. The tests of other crates include this file too.
 pub fn exit_on_defect() {
     static INSTALLATION: Once = Once::new();
     INSTALLATION.call_once(|| {
