@@ -3,6 +3,7 @@
 //! Invariant: two sessions hold a lock on the same key only if both locks are shared. A node's locks are released when
 //! its incarnation ends. Locks are not persisted: a coordinator that takes over a term collects them from the members
 //! before it grants any. In a new term the table is empty, and sessions reacquire their locks.
+//! Tests: `locks_conflict_unless_both_are_shared`, `open_transactions_keep_their_locks_when_the_coordinator_fails`.
 
 use crate::cluster::role::ClusterRole;
 use crate::cluster::term::{NodeRequest, Term, term_ended};

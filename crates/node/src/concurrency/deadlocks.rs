@@ -11,6 +11,7 @@
 //! Invariant: one member of each cycle is aborted. Checks by waiters on this node's table locks run one at a time, so
 //! that later checks see that the cycle is broken. In any other cycle the victim is the member with the highest
 //! `WaitForGraph::rank`. Such a cycle must be observed twice, because nodes are sampled at slightly different times.
+//! Tests: `resolves_deadlock_across_nodes`, `table_locks_exclude_readers_and_writers`.
 
 mod directory;
 mod graph;

@@ -1,12 +1,12 @@
-//! The gates with which `LOCK` stops a table's new readers on this node. In SHARE mode, it stops writers in the same way.
-//! So does DDL, briefly, before it requests a table lock.
+//! The gates with which `LOCK` stops a table's new readers on this node. In SHARE mode, it stops writers in the same
+//! way. So does DDL, briefly, before it requests a table lock.
 //!
 //! A reader only records the table in its own transaction, and checks one flag. The locker does the rest: it closes a
 //! gate on every node, and polls for the earlier readers (`transaction/read_locks.rs`).
 //!
 //! Invariants:
 //! - A gate stays closed until its holder has released the lock or left the term. Each node asks the holder's node, so
-//!   a lost or late message cannot leave a gate closed.
+//!   a lost or late message cannot leave a gate closed. Test: `table_locks_exclude_readers_and_writers_on_other_nodes`.
 //! - A reader waits only for the gates that were closed when it arrived, so lockers cannot starve it.
 //! - A node that joins a term admits no reader or writer until it has the gates of all granted locks.
 

@@ -2,6 +2,7 @@
 //!
 //! Invariant: a replica that serves both in a transaction's catalog and in [`Snapshot::later_catalog`] has every commit
 //! of the snapshot. A change of layout reaches all nodes before any writer uses it.
+//! Test: `random_scenarios_keep_all_guarantees`.
 
 use crate::coordinator::LedgerTime;
 use crate::metadata::indexed_catalog::IndexedCatalog;

@@ -3,12 +3,14 @@
 //!
 //! Invariants:
 //!
-//! - A holder of [`TableLock::Exclusive`] is the table's only writer.
+//! - A holder of [`TableLock::Exclusive`] is the table's only writer. Checked in `try_grant`.
 //! - A waiter for an exclusive lock blocks new writers, so it cannot starve. DDL therefore waits for long writers
-//!   before it makes its request (`transaction/writer_drain.rs`).
+//!   before it makes its request (`transaction/writer_drain.rs`). Test: `only_conflicting_statements_wait`.
 //! - If two writers both try to upgrade, the second fails with 40P01, because they would deadlock.
+//!   Test: `second_concurrent_upgrade_is_a_deadlock`.
 //! - Every wait is registered, so that waiters can detect longer cycles, including those through row locks
-//!   (`deadlocks.rs`). The waiter that finds itself in a cycle aborts.
+//!   (`deadlocks.rs`). The waiter that finds itself in a cycle aborts. Tests: `reports_blockers_and_breaks_cycle`,
+//!   `table_locks_exclude_readers_and_writers`.
 
 use atoll_model::{DdlLock, Error, ErrorKind, RelationId, Result, Value, hash_values, invariant};
 use atoll_ports::cluster::TableLock;

@@ -3,7 +3,9 @@
 //! Unlike a request for a cluster-wide lock, the gate covers several tables at once and can be withdrawn. It is not in
 //! the wait-for graph, so no client becomes a deadlock victim because of it.
 //!
-//! Invariants: only progress depends on the gate, never correctness. It opens by itself after [`LEASE`].
+//! Invariants:
+//! - Only progress depends on the gate, never correctness.
+//! - The gate opens by itself after [`LEASE`]. Test: `stops_only_new_writers_until_it_opens_or_expires`.
 
 use atoll_model::RelationId;
 use std::time::Duration;

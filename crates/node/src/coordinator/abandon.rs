@@ -1,6 +1,7 @@
 //! The result for a client whose commit was in progress when this node left its term.
 //!
 //! Invariant: a commit is acknowledged only once no other node's read can miss it.
+//! Test: `random_scenarios_keep_all_guarantees`.
 
 use super::Coordinator;
 use atoll_model::{Error, ErrorKind, Outcome, Result, Timestamp};

@@ -7,7 +7,8 @@
 //! not respond, it records there that the decisions are lost.
 //!
 //! Invariant: a transaction is reported as aborted only if its agent has confirmed that, or has been dropped with all
-//! its decisions accounted for.
+//! its decisions accounted for. Checked in `audit::record_outcome`.
+//! Tests: `decision_outlives_its_coordinator_and_its_group`, `abort_is_not_presumed_if_the_group_is_lost`.
 
 use super::log;
 use crate::cluster::term::Term;

@@ -4,9 +4,12 @@
 //! applied the decision, and holds the transaction's locks while the outcome is unknown. Requests run concurrently
 //! within the task, one per participant.
 //!
-//! Invariants: an inconclusive response from a site is reported to the state machine as a lost response. A branch is
-//! not rolled back while its `prepare` is in flight, because there would be nothing to roll back yet. A timestamp that
-//! orders the commit is taken after all prepares, so it exceeds every snapshot that has not waited for them.
+//! Invariants:
+//! - An inconclusive response from a site is reported to the state machine as a lost response.
+//!   Checked in `audit::record_outcome`. Test: `commit_does_not_wait_for_failed_postgresql`.
+//! - A branch is not rolled back while its `prepare` is in flight, because there would be nothing to roll back yet.
+//! - A timestamp that orders the commit is taken after all prepares, so it exceeds every snapshot that has not waited
+//!   for them. Checked in `log_decision`.
 
 use super::abandon::{self, DecisionWrite, unknown_outcome_error};
 use super::recover::{finish_branch, prepared_name};
@@ -15,7 +18,9 @@ use crate::audit;
 use crate::cluster::term::{NodeRequest, Term};
 use crate::sites::groups::{REGIONAL_DECISION_DELAY, decisions};
 use atoll_macros::dyn_async;
-use atoll_model::{CommitTime, Error, ErrorKind, Outcome, ParticipantId, Result, Timestamp, invariant, probes};
+use atoll_model::{
+    CommitTime, Error, ErrorKind, Outcome, ParticipantId, Result, Timestamp, costly_invariant, invariant, probes,
+};
 use atoll_ports::site::{Branch, BranchOptions, FinishOutcome, Site};
 use atoll_ports::task::{self, delay_point};
 use atoll_protocol::commit::{BranchAccess, Commit, Committed, DecisionStorage, Effect, Input, Options, Participant};
@@ -235,6 +240,11 @@ impl CommitDriver {
     async fn apply_effects(&mut self, effects: Vec<Effect>) {
         for effect in effects {
             tracing::trace!(transaction = %self.id, %effect);
+            costly_invariant!(
+                self.coordinator.active.lock().contains_key(&self.id),
+                "{} is active until its last effect",
+                self.id
+            );
             match effect {
                 Effect::Release(p) => {
                     if let Some(commit_branch) = self.branches.remove(&p) {
@@ -368,6 +378,13 @@ impl CommitDriver {
             self.id
         );
         invariant!(self.decision_write.is_none(), "the decision of {} is written only once", self.id);
+        let is_listed = |p: &ParticipantId| self.votes.contains_key(p) && decision.prepared.contains(p);
+        let mut writers = self.branches.iter().filter(|(_, writer)| writer.access == BranchAccess::Wrote);
+        costly_invariant!(
+            writers.all(|(p, _)| last_agent == Some(*p) || is_listed(p)),
+            "each writer of {} commits with the decision, or is prepared and listed in it",
+            self.id
+        );
         let branch = last_agent.and_then(|p| self.branch(p));
         let home = self.coordinator.home.clone();
         let mut decision = decision.clone();

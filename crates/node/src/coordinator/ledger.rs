@@ -8,6 +8,7 @@
 //!
 //! Invariant: [`CommitLedger::is_consistent`] never returns true if a window was open. It may return false
 //! unnecessarily if a window opened between the snapshots and the check.
+//! Test: `snapshots_are_consistent_if_no_window_was_open`.
 
 use atoll_model::ParticipantId;
 use atoll_protocol::TransactionId;

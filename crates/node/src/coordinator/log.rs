@@ -1,7 +1,8 @@
 //! The log of commit decisions, stored in the node's metadata at the home site.
 //!
 //! Invariant: a record is durable before it is reported as logged, and is written atomically with the transaction's
-//! branch at the home site. Deletions need not be durable, so they are batched.
+//! branch at the home site. Deletions need not be durable, so they are batched. Checked in `drive::log_decision`.
+//! Test: `random_scenarios_keep_all_guarantees`.
 
 use super::history::{Entry, History};
 use crate::metadata::persist;

@@ -17,7 +17,7 @@
 //! Invariants:
 //!
 //! - A transaction is active from before its first effect until its state machine finishes. A driver that panics leaves
-//!   it active, so that recovery does not treat it as undecided.
+//!   it active, so that recovery does not treat it as undecided. Checked in `drive::apply_effects`.
 //! - An incarnation number is durable before its coordinator is created.
 //! - No background task keeps the node alive, so dropping the node also drops its coordinator.
 

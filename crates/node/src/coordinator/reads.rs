@@ -9,11 +9,12 @@
 //! snapshots once they all allow it. The snapshots are valid if no node had a partially applied commit in the meantime.
 //!
 //! Invariant: a reader is always unregistered when it ends, for whatever reason, so it cannot block a commit.
+//! Checked in `drop`.
 
 use super::Coordinator;
 use super::ledger::LedgerTime;
 use crate::cluster::term::{NodeRequest, ReadInstruction, RemoteReader, RemoteWatch, term_ended};
-use atoll_model::{Error, ErrorKind, ParticipantId, Result};
+use atoll_model::{Error, ErrorKind, ParticipantId, Result, costly_invariant};
 use atoll_ports::work::try_join_all;
 use atoll_protocol::snapshot::{Input, ReaderId};
 use atoll_protocol::{Incarnation, TransactionId};
@@ -390,6 +391,11 @@ impl Drop for SnapshotReader {
             let now = self.coordinator.now();
             reads.step(now, Input::Leave(self.id));
         }
+        // The state machine has a deadline for each of its readers.
+        costly_invariant!(
+            !reads.readers.is_empty() || reads.snapshots.wake_at().is_none(),
+            "the state machine keeps no reader that has ended"
+        );
     }
 }
 

@@ -1,7 +1,7 @@
 //! Recovery driver: lists the prepared transactions at each site and resolves the orphaned ones.
 //!
 //! Invariant: the set of active transactions is read after a site's list arrives. A transaction that is listed but not
-//! active has therefore ended.
+//! active has therefore ended. Checked in `finish`.
 //!
 //! Recovery runs at startup, at every `sweep` interval, and after a lost request. Every node also scans a node that
 //! joins the term, because a restored store may again have prepared branches of finished transactions.

@@ -1,7 +1,7 @@
 //! Tracks distributed commits in progress, and reports them and the sites' prepared branches to the system views.
 //!
 //! Invariant: a branch can be resolved manually only if that contradicts neither a running commit nor a commit decision
-//! available on this node.
+//! available on this node. Tests: `commit_in_progress_is_visible`, `resolves_orphaned_transactions_manually`.
 
 use super::history::Entry;
 use super::recover::{finish_branch, recover_in_group};

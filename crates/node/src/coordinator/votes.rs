@@ -1,8 +1,10 @@
 //! The coordinator's side of [`atoll_protocol::parallel`]: commits a transaction whose participants are all groups of
 //! embedded members. It stores nothing and retries nothing, because the groups resolve what it leaves prepared.
 //!
-//! Invariants: only the votes decide. The client can be told of a commit before the leaders have its verdict, because
-//! their reads and locks wait for it.
+//! Invariants:
+//! - Only the votes decide. Checked in `decide`, `audit::record_outcome`. Test: `lost_commit_responses_are_resolved`.
+//! - The client can be told of a commit before the leaders have its verdict, because their reads and locks wait for it.
+//!   Tests: `read_waits_for_the_commits_that_write_its_rows`, `random_scenarios_keep_all_guarantees`.
 
 use super::Coordinator;
 use super::agents::is_rejection;

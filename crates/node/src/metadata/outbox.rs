@@ -6,6 +6,7 @@
 //!
 //! Invariant: every key contains the outbox's fragment ID. Row locks ignore fragments, so the branches of one
 //! transaction at two outboxes in the same store would otherwise wait for each other.
+//! Test: `simultaneous_commits_to_groups_of_one_host_are_distinct`.
 
 use crate::rows;
 use atoll_model::{

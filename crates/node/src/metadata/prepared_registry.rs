@@ -5,6 +5,7 @@
 //! the held branch.
 //!
 //! Invariant: a held branch commits before its commit branch, so no read sees only a part of the transaction.
+//! Test: `random_scenarios_keep_all_guarantees`.
 
 use super::outbox::Pieces;
 use super::persist;

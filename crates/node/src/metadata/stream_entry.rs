@@ -1,7 +1,9 @@
 //! The entries that transactions capture for the change stream, and the record of what they have left out.
 //!
-//! Invariants: a stream entry begins with a zero byte. An entry for the archive alone begins with a table's ID, which
-//! is never zero. Entries are stored with `postcard`, so variants may only be appended.
+//! Invariants:
+//! - A stream entry begins with a zero byte. An entry for the archive alone begins with a table's ID, which is never
+//!   zero. Test: `slot_and_archive_share_the_log_and_outlast_each_other`.
+//! - Entries are stored with `postcard`, so variants may only be appended.
 
 use super::outbox;
 use atoll_model::{Catalog, DatabaseId, FragmentId, RelationId, Result};

@@ -1,6 +1,7 @@
 //! The wait-for graph, and the choice of a victim.
 //!
 //! Invariant: of the members of a cycle, exactly one is its victim, on whichever node the graph was built.
+//! Tests: `chooses_one_victim_per_cycle`, `detects_cycles_through_table_locks_of_other_nodes`.
 
 use crate::cluster::term::{ClusterLock, Resource};
 use crate::concurrency::table_locks;

@@ -2,6 +2,7 @@
 //!
 //! Invariant: a commit that the snapshots contain began before the pause. Everything that it has read was therefore
 //! visible before the first snapshot. With the log on, the snapshots contain exactly the commits up to one stamp.
+//! Test: `random_scenarios_keep_all_guarantees`.
 
 use super::records;
 use crate::cluster::term::{NodeRequest, View, term_ended};

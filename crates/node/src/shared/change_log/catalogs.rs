@@ -1,7 +1,8 @@
 //! The catalogs that wait on the home site for the archiver. They form *chains*: a whole catalog, followed by deltas
 //! of at most the same total size.
 //!
-//! Invariant: a chain is kept as long as a record refers to it.
+//! Invariant: a chain is kept as long as a record refers to it. Checked in `records::trim`.
+//! Test: `stores_only_the_changes_of_the_catalog`.
 
 use super::keys::{FORMAT, key};
 use crate::metadata::persist::{self, MIN_DELTA_ALLOWANCE_BYTES};

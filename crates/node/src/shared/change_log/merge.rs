@@ -1,7 +1,8 @@
 //! Merges the outboxes and the catalog records into one sequence of transactions.
 //!
 //! Invariant: transactions are ordered by stamp, and their entries by number. An entry that several replicas have
-//! recorded appears once. Memory is bounded by one page, one piece and one entry for each site.
+//! recorded appears once. Memory is bounded by one page, one piece and one entry for each site. Checked in `begin`,
+//! `next`, `enter`. Test: `captures_replicated_rows_once_and_obeys_savepoints`.
 
 use super::audit::ReadAudit;
 use super::records::CatalogRecord;

@@ -13,7 +13,8 @@
 //! | `service` | reads and trims the outboxes for both consumers, and implements the archiver's port |
 //!
 //! Invariant: outboxes are read only up to a stamp below which no commit can still take effect. Such a range never
-//! changes, so it needs no snapshot and can be read again after a crash.
+//! changes, so it needs no snapshot and can be read again after a crash. Checked in `audit::check_page`,
+//! `audit::record_sole_commit`.
 
 mod audit;
 mod barrier;

@@ -2,6 +2,8 @@
 //!
 //! Invariant: a change is in the outbox of every serving replica of its row. A segment is therefore complete if, under
 //! each of its catalogs, every logged fragment had a replica on a site that is read and has not lost its outbox since.
+//! Tests: `a_site_is_skipped_only_if_other_sites_have_always_had_its_changes`,
+//! `skips_a_dead_node_only_if_other_replicas_have_its_changes`.
 
 use super::records::CatalogRecord;
 use atoll_model::{SiteId, probes};

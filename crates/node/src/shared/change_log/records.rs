@@ -2,7 +2,7 @@
 //!
 //! Invariant: a record commits together with its catalog. The last record before the end of the archive is retained,
 //! because it describes the catalog with which the next segment begins. So is the last one before the oldest change
-//! that a replication slot may read.
+//! that a replication slot may read. Checked in `trim`. Test: `stores_only_the_changes_of_the_catalog`.
 
 use super::catalogs::{self, ChainPosition};
 use super::keys::{FORMAT, PREFIX, key};
@@ -10,7 +10,7 @@ use crate::cluster::term::NodeRequest;
 use crate::metadata::persist;
 use crate::shared::context::NodeContext;
 use crate::shared::sequences::Peak;
-use atoll_model::{Catalog, RelationId, Result, Sequence, SiteId, Table};
+use atoll_model::{Catalog, RelationId, Result, Sequence, SiteId, Table, costly_invariant};
 use atoll_ports::change_log::{LogPosition, LogStatus, LoggedAction, LoggedChange, SequencePositions, Stamp};
 use atoll_ports::site::Branch;
 use serde::{Deserialize, Serialize};
@@ -140,8 +140,13 @@ pub(super) fn trim(branch: &dyn Branch, log: RelationId, through: Stamp, passed:
     let first_kept = stored.in_force(through);
     let records = stored.decode(0..first_kept + 1)?;
     for (record, next) in records.iter().zip(records.iter().skip(1)) {
+        costly_invariant!(next.stamp <= through, "record {} is superseded at {through}", record.stamp);
         persist::remove(branch, &record_key(log, record.stamp))?;
         if record.chain() != next.chain() {
+            costly_invariant!(
+                records.last().is_some_and(|kept| kept.chain() != record.chain()),
+                "the chain of a retained record is kept"
+            );
             catalogs::remove_chain(branch, log, record.chain())?;
         }
     }

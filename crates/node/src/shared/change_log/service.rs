@@ -2,8 +2,9 @@
 //!
 //! Invariants:
 //! - The stamp that limits a segment is issued first. Then the commits in progress are awaited, and only then are the
-//!   outboxes and the catalog records read.
-//! - A change is deleted only after each consumer in the catalog has passed it.
+//!   outboxes and the catalog records read. Checked in `read_after`, `audit::check_not_drained`.
+//!   Test: `matches_the_rows_after_paused_cancelled_and_crashed_commits`.
+//! - A change is deleted only after each consumer in the catalog has passed it. Checked in `read_after`.
 
 use super::audit::ReadAudit;
 use super::barrier;

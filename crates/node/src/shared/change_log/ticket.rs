@@ -5,6 +5,8 @@
 //!
 //! Invariant: a ticket is returned only when the commit is visible, decided, or unable to take effect. If its outcome
 //! is unknown or the caller is cancelled, its stamp is first sealed in the outboxes.
+//! Checked in `audit::check_not_drained`, `audit::check_page`.
+//! Test: `matches_the_rows_after_paused_cancelled_and_crashed_commits`.
 
 use crate::audit::{self, CommitRecords};
 use crate::metadata::outbox::Outbox;
