@@ -299,6 +299,22 @@ async fn reads_rows_after_adding_and_dropping_columns() -> TestResult {
 }
 
 #[tokio::test]
+async fn large_default_limits_the_rows_of_a_batch() -> TestResult {
+    let (_dir, store, space) = store()?;
+    let key = column(0, "k", SqlType::Int4, true);
+    let txn = store.begin(TxnOptions::default());
+    let rows: Vec<Change> = (0..20).map(|k| Change::Insert(vec![Value::Int4(k)])).collect();
+    codec(table(vec![key.clone()], &[0], vec![])).apply(write_context(&txn, &space), &rows).await?;
+    let mut added = column(1, "added", SqlType::Text, false);
+    added.missing = Value::Text("x".repeat(1 << 20));
+    let altered = codec(table(vec![key, added], &[0], vec![]));
+    let batches = scan(&altered, &txn, &space, &ScanPlan { batch_size: 1024, ..full_scan_plan(2) })?;
+    assert_eq!(int4_column(&batches, 0).len(), 20);
+    assert!(batches[0].num_rows() <= 16, "{} rows", batches[0].num_rows());
+    Ok(())
+}
+
+#[tokio::test]
 async fn enforces_primary_key_and_unique_indexes() -> TestResult {
     let (_dir, store, space) = store()?;
     let t = codec(table(

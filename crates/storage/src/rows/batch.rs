@@ -2,6 +2,7 @@
 //!
 //! Invariant: a batch ends at the requested row count or when its rows reach [`max_bytes`]. This bounds memory and
 //! prevents overflow of the 32-bit offsets in Arrow text columns, however large the rows are.
+//! Test: `large_default_limits_the_rows_of_a_batch`.
 
 use super::codec::TableCodec;
 use super::column::ColumnBuilder;
@@ -25,6 +26,12 @@ pub(super) fn max_bytes() -> usize {
 }
 
 impl TableCodec {
+    /// Returns the most bytes that a row gains in the columns at `positions` if it predates them.
+    pub(super) fn missing_bytes(&self, positions: &[usize]) -> usize {
+        let values = positions.iter().filter_map(|position| Some(&self.table.columns.get(*position)?.missing));
+        values.map(|value| value.size() - size_of::<Value>()).sum()
+    }
+
     /// Returns the Arrow schema of the columns at `positions`.
     pub(crate) fn schema_of(&self, positions: &[usize]) -> Result<Schema> {
         let field = |position: &usize| {
@@ -51,6 +58,7 @@ pub(crate) struct BatchBuilder {
     row_limit: usize,
     rows: usize,
     bytes: usize,
+    missing_bytes: usize,
     /// The buffer of [`BatchBuilder::push_values`].
     cell: Vec<u8>,
 }
@@ -75,6 +83,7 @@ impl BatchBuilder {
             row_limit,
             rows: 0,
             bytes: 0,
+            missing_bytes: codec.missing_bytes(positions),
             cell: Vec::new(),
         })
     }
@@ -119,7 +128,7 @@ impl BatchBuilder {
             column.push(reader.cell(*slot)?)?;
         }
         self.rows += 1;
-        self.bytes += payload.len();
+        self.bytes += payload.len() + self.missing_bytes;
         Ok(())
     }
 

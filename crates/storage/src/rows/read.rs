@@ -119,6 +119,7 @@ pub struct DecodedRows {
     source: StoredRows,
     /// The position of each column, and its value in the rows that predate it.
     columns: Vec<(usize, Value)>,
+    missing_bytes: usize,
     /// Present if the keys of the index have all these columns. The rows are then not looked up.
     entries: Option<EntryDecoder>,
     /// Present if a requested column can have large values.
@@ -325,7 +326,17 @@ impl TableCodec {
         let entries = source.entry_decoder(&plan.columns);
         let values = self.large_values(view, &plan.columns);
         let row_limit = max_rows.min(probes::threshold("rows: rows in the first batch of a scan", 1, FIRST_ROWS));
-        Ok(DecodedRows { source, columns, entries, values, needed: ColumnMask::ALL, row_limit, max_rows })
+        let missing_bytes = self.missing_bytes(&plan.columns);
+        Ok(DecodedRows {
+            source,
+            columns,
+            missing_bytes,
+            entries,
+            values,
+            needed: ColumnMask::ALL,
+            row_limit,
+            max_rows,
+        })
     }
 
     fn stored_rows(
@@ -641,7 +652,7 @@ impl DecodedRows {
             && bytes < byte_limit
             && let Some((row, size)) = self.next_row(self.row_limit - rows.len())?
         {
-            bytes += size;
+            bytes += size + self.missing_bytes;
             rows.push(row);
         }
         self.row_limit = (self.row_limit * GROWTH).min(self.max_rows);
