@@ -54,7 +54,12 @@ impl Replicator {
             {
                 let store = self.store.clone();
                 let replica = fragment_info.replica(id.1);
-                self.tasks.spawn(async move { maintenance::log_failure(&replica, store.discard(&replica).await) });
+                let lock = local.maintenance.clone();
+                self.tasks.spawn(async move {
+                    // A pull that is in progress would otherwise write its rows after the purge.
+                    let _guard = lock.lock().await;
+                    maintenance::log_failure(&replica, store.discard(&replica).await);
+                });
             }
         }
         self.changed.send_replace(());
