@@ -10,7 +10,8 @@
 //! * A single read from a single database waits for nothing else and needs no permit. Long reports on one site
 //!   therefore do not block transactions on another.
 //!
-//! Invariant: a transaction that holds a permit eventually gets a connection to every database.
+//! Invariant: a transaction that holds a permit eventually gets a connection to every database, unless transactions
+//! without one hold them. Test: `more_clients_than_pooled_connections_make_progress`.
 
 use atoll_model::{Error, ErrorKind, Result};
 use atoll_ports::site::{Capacity, Site};

@@ -5,7 +5,8 @@
 //! nothing. The entry of a commit whose last agent is a replica group is kept only in memory, so that such a commit
 //! writes nothing to the home site.
 //!
-//! Invariant: memory and the store each hold at most [`MAX_ENTRIES`] entries.
+//! Invariant: memory holds at most [`MAX_ENTRIES`] entries, and the store at most that many for each node.
+//! Test: `evicted_entries_are_deleted_from_store`.
 
 use crate::metadata::persist;
 use atoll_model::{ParticipantId, Result, Timestamp, probes};

@@ -3,7 +3,7 @@
 //! Invariants:
 //! - A stream entry begins with a zero byte. An entry for the archive alone begins with a table's ID, which is never
 //!   zero. Test: `slot_and_archive_share_the_log_and_outlast_each_other`.
-//! - Entries are stored with `postcard`, so variants may only be appended.
+//! - Entries are stored with `postcard`, so variants may only be appended. Test: `stored_entries_do_not_change`.
 
 use super::outbox;
 use atoll_model::{Catalog, DatabaseId, FragmentId, RelationId, Result};
@@ -109,5 +109,38 @@ impl Omissions {
         (self.has_unarchived_rows && logging.archive().is_some())
             || (self.has_messages && logging.stream().is_some())
             || tables.any(|table| logging.is_streamed(table))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn stored_entries_do_not_change() -> Result<()> {
+        let database = DatabaseId(9);
+        let table = RelationId(8);
+        let partition = FragmentId(7);
+        let message = LogicalMessage { database, is_transactional: true, prefix: "p".into(), content: vec![6] };
+        let entries: [(StreamEntry<'_>, &[u8]); 8] = [
+            (StreamEntry::Rows { database, is_archived: true, change: &[6] }, &[0, 0, 9, 1, 1, 6]),
+            (StreamEntry::Definition(database, "d"), &[0, 1, 9, 1, b'd']),
+            (
+                StreamEntry::Truncate { database, tables: vec![table], cascades: true, restarts_identity: false },
+                &[0, 2, 9, 1, 8, 1, 0],
+            ),
+            (StreamEntry::Message(message), &[0, 3, 9, 1, 1, b'p', 1, 6]),
+            (StreamEntry::Xid(6), &[0, 4, 6]),
+            (StreamEntry::Gap { database, is_published: true }, &[0, 5, 9, 1]),
+            (
+                StreamEntry::TruncatePartition { database, table, partition, cascades: true, restarts_identity: false },
+                &[0, 6, 9, 8, 7, 1, 0],
+            ),
+            (StreamEntry::Catalog { follows_last: true, delta: &[6] }, &[0, 7, 1, 1, 6]),
+        ];
+        for (entry, stored) in entries {
+            assert_eq!(entry.encode()?, stored, "{entry:?}");
+        }
+        Ok(())
     }
 }
