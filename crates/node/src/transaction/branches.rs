@@ -1,6 +1,7 @@
 //! A transaction's branches: one for each participant, opened on first use.
 //!
 //! Invariant: every savepoint covers every open branch, and no branch is opened after the transaction has ended.
+//! Checked in `rollback_to`.
 
 use super::catalog::CatalogView;
 use super::early_floor::EarlyFloor;

@@ -5,6 +5,7 @@
 //!
 //! Invariants:
 //! - The statement runs again only if the group has not committed it, and never will.
+//!   Test: `statement_that_its_leader_commits_runs_at_most_once`.
 //! - Neither an interrupt nor the deadlock detector stops the caller while the host may still commit.
 
 use super::{Txn, commit_metrics, outcomes};

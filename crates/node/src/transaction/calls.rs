@@ -2,15 +2,16 @@
 //!
 //! Invariants:
 //! - A guest uses only the caller's branch and table locks, and never ends that branch. If it needs more, or has checks
-//!   or events left for the commit, the call is undone and declined.
-//! - All rows that a transaction writes get one `xmin`.
-//! - Only the caller is an open transaction, for deadlock detection, the views and the purge.
+//!   or events left for the commit, the call is undone and declined. Checked in `effects`.
+//!   Test: `shipped_statements_behave_as_at_the_leader`.
+//! - All rows that a transaction writes get one `xmin`. Test: `xmin_changes_only_with_its_row_on_three_nodes`.
+//! - Only the caller is an open transaction, for deadlock detection, the views and the purge. Checked in `effects`.
 
 use super::guest::Guest;
 use super::{Txn, call_commit, lock_set, outcomes};
 use crate::cluster::term::wire::Access;
 use crate::shared::context::NodeContext;
-use atoll_model::{Error, RelationId, Result, SiteId};
+use atoll_model::{Error, RelationId, Result, SiteId, costly_invariant};
 use atoll_ports::calls::{CallCommit, CallEffects, CallOutcome, CallScope, CallStatement, ShippedCall};
 use atoll_ports::cluster::{
     CatalogAccess as _, CommitControl as _, DeferredConstraints as _, Publishing as _, ReadPlacement as _, Release,
@@ -216,6 +217,9 @@ fn effects(txn: &Txn) -> Option<CallEffects> {
     if guest.is_declined.load(Ordering::Relaxed) || has_checks || has_events || txn.has_deferred_triggers() {
         return None;
     }
+    costly_invariant!(txn.branch_set.all().len() <= 1, "a guest uses only its caller's branch");
+    costly_invariant!(txn.lock_set.locked_tables().is_empty(), "a guest uses only its caller's table locks");
+    costly_invariant!(txn.node.active.get(txn.id).is_none(), "a guest is not an open transaction");
     let accesses = txn.take_replica_accesses().into_iter().filter(|access| access.site == guest.scope.site);
     Some(CallEffects {
         locked: guest.used_locks.lock().iter().copied().collect(),

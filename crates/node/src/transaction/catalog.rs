@@ -1,6 +1,7 @@
 //! A transaction's view of the catalog, and the checks that this view is still valid.
 //!
 //! Invariant: a transaction reads a replica or an index only if it was serving when the snapshot was taken.
+//! Test: `statement_on_three_nodes_does_not_read_an_index_that_was_dropped_before_its_snapshot`.
 
 use super::lock_set::LockSet;
 use super::pending_catalog::CatalogOverlay;

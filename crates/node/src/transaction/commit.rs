@@ -11,6 +11,7 @@
 //!
 //! Invariant: locks are released once the outcome is known and any committed catalog is published, even if the session
 //! has stopped waiting. After a parallel commit or one across regions, the client may get its response first.
+//! Checked in `on_outcome`, `release_after`.
 
 use super::branches::{BranchList, dropped_site_error};
 use super::capture::Capture;
@@ -31,6 +32,7 @@ use atoll_ports::task::{self, Completion, delay_point};
 use atoll_protocol::commit::BranchAccess;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 /// Commits the branches of a transaction that has ended.
 pub(super) struct Committer<'a> {
@@ -188,6 +190,7 @@ impl Committer<'_> {
                 ticket.finish();
             }
             if let Some(txn) = txn {
+                costly_invariant!(!txn.is_released.load(Ordering::Relaxed), "a commit keeps its locks until applied");
                 txn.release(None);
             }
         };
@@ -235,6 +238,7 @@ impl Committer<'_> {
         branches: &BranchList,
         ddl: Option<&CatalogOverlay>,
     ) -> Result<(Option<ServingGuard<'_>>, Option<CommitTicket>)> {
+        costly_invariant!(self.catalog.lock_set.has_cluster_locks(self.node), "a writer has its cluster-wide locks");
         let needs_primary = {
             let captured = self.capture.state.lock();
             captured.needs_primary || (captured.has_rows() && !self.options.is_replay)
@@ -379,6 +383,7 @@ struct CommitFinalizer {
 impl OutcomeHook for CommitFinalizer {
     async fn on_outcome(self: Box<Self>, committed: bool) {
         let CommitFinalizer { txn, ddl, written, ticket } = *self;
+        costly_invariant!(!txn.is_released.load(Ordering::Relaxed), "a commit keeps its locks until its outcome");
         match ddl {
             Some(ddl) if committed => {
                 if ddl.has_changes() {

@@ -5,7 +5,7 @@
 //! values only if no row has them.
 //!
 //! Invariant: a lookup that has found a row or an entry releases its locks before it waits for another. Only external
-//! databases and very large transactions cannot do that.
+//! databases and very large transactions cannot do that. Test: `writes_wait_for_a_moving_row_and_follow_it`.
 
 use super::phase::Phase;
 use super::placement::unique_columns;

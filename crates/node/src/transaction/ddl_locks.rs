@@ -7,6 +7,7 @@
 //! meanwhile.
 //!
 //! Invariant: a catalog is published before its transaction's locks are released, so the next holder sees it.
+//! Checked in `commit::on_outcome`, `pending_catalog::publish`.
 
 use super::locks::Locker;
 use super::pending_catalog::{CatalogOverlay, concurrent_change_error};

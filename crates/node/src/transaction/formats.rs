@@ -1,6 +1,7 @@
 //! Keeps new formats out of the catalog during a rolling upgrade.
 //!
 //! Invariant: until all nodes run a release, a transaction stores no catalog that the previous one would reject.
+//! Test: `rolling_upgrade_withholds_new_formats_until_it_is_complete`.
 
 use crate::cluster::role::ClusterRole;
 use atoll_model::{Catalog, Result};

@@ -6,6 +6,8 @@
 //!
 //! Invariant: after both rounds, every ID that was assigned before them is at most that bound, as is every stored
 //! `xmin`. Every ID that is assigned afterwards is above it.
+//! Tests: `ids_have_an_order_on_default_tables_of_three_nodes`,
+//! `transaction_ids_exceed_the_xmin_of_an_earlier_release`.
 
 use super::{Txn, outcomes, timestamp};
 use crate::cluster::term::wire::{IdRequest, encode};

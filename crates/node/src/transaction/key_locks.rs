@@ -4,6 +4,7 @@
 //! and prepared transactions. Only embedded sites have it.
 //!
 //! Invariant: a transaction holds that lock before it gives a row of the fragment another key or fragment.
+//! Test: `large_update_skips_deleted_rows_and_follows_moved_ones`.
 
 use super::placement::PlacedChange;
 use super::row_locks::RowLocker;

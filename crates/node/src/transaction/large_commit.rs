@@ -4,10 +4,10 @@
 //! catalog lock, and readers for its prepared branches. The build blocks none of them, has no timeout, and can be
 //! cancelled.
 //!
-//! Invariant: the build follows the transaction's last statement and its deferred checks.
+//! Invariant: the build follows the transaction's last statement and its deferred checks. Checked in `build_if_large`.
 
 use super::Txn;
-use atoll_model::{Result, probes};
+use atoll_model::{Result, costly_invariant, probes};
 use atoll_ports::join::try_join_all;
 use atoll_ports::task::delay_point;
 use std::sync::atomic::Ordering;
@@ -18,6 +18,10 @@ impl Txn {
     pub(crate) async fn build_if_large(&self) -> Result<bool> {
         let is_large = self.branch_set.has_large_branch();
         if is_large {
+            costly_invariant!(
+                !self.deferred_state.is_used_and(|state| state.has_checks()),
+                "no deferred check follows the build of a commit"
+            );
             build(self).await?;
         }
         Ok(is_large)

@@ -2,7 +2,7 @@
 //! before use. The other replicas receive the changes after the commit.
 //!
 //! Invariant: a replica is read only if it has all writes that the session has observed, and all writes that a read
-//! quorum had when the statement first accessed it.
+//! quorum had when the statement first accessed it. Test: `random_scenarios_keep_all_guarantees`.
 
 use super::branches::Branches;
 use super::entrance::WritableTable;

@@ -5,6 +5,7 @@
 //!
 //! Invariant: a local branch serves only while it has the same rows as the leader's. So it reads at the same timestamp,
 //! ends with its statement, and is passed over once the transaction has written in its group.
+//! Test: `local_replicas_have_the_snapshot_of_the_leaders`.
 
 use super::Txn;
 use super::snapshot_state::SnapshotState;

@@ -10,6 +10,7 @@ use atoll_ports::cluster::{Attaching, TableLock};
 use atoll_ports::rare_mutex::RareMutex;
 use atoll_ports::site::LockTimeout;
 use atoll_protocol::Incarnation;
+use atoll_protocol::locks::Mode;
 use parking_lot::Mutex;
 
 use crate::cluster::term::wire::Access;
@@ -117,6 +118,18 @@ impl LockSet {
 
     pub(super) fn holds(&self, id: RelationId, lock: TableLock) -> bool {
         self.mode(id).is_some_and(|held| held == TableLock::Exclusive || held == lock)
+    }
+
+    /// Returns true if each lock on a shared table has its cluster-wide counterpart, or the server is standalone.
+    pub(super) fn has_cluster_locks(&self, node: &NodeContext) -> bool {
+        let catalog = node.catalog.latest();
+        let (held, _) = self.cluster_locks();
+        let is_covered = |id: RelationId| {
+            let is_held = |mode: Mode| held.contains(&(Resource::Table(id), mode));
+            is_held(Mode::Exclusive) || (is_held(Mode::Shared) && !self.holds(id, TableLock::Exclusive))
+        };
+        let mut shared = self.locked_tables().into_iter().filter(|id| catalog.tables().contains_key(id));
+        node.role.term.is_none() || shared.all(is_covered)
     }
 
     pub(super) fn is_postponed(&self, id: RelationId) -> bool {

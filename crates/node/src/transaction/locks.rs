@@ -1,7 +1,8 @@
 //! A transaction's table locks, on this node and across the cluster.
 //!
 //! Invariant: the cluster-wide lock is taken before the local one, and both are held until the transaction ends. Only
-//! the shared DDL lock can be released earlier.
+//! the shared DDL lock, and a lock under which nothing has been done, can be released earlier.
+//! Checked in `commit::admit_writer`.
 
 use super::branches::Branches;
 use super::catalog::CatalogState;

@@ -21,6 +21,7 @@
 //!
 //! - The commit point is a single durable write, which also covers any catalog change. It is either the one-phase
 //!   commit of the only participant with changes, or the decision record of two-phase commit.
+//!   Checked in `commit::commit_one_phase`, `commit::commit_participants`.
 //! - The transaction's catalog is never newer than its snapshot, so every index that it sees has all the entries that
 //!   the snapshot needs. Only AS OF SYSTEM TIME, DDL and a restored snapshot can have a newer catalog, and then check
 //!   each table and index.

@@ -1,7 +1,7 @@
 //! Assigns [IDs](crate::shared::transaction_status), and records the outcomes of their transactions.
 //!
 //! Invariant: an ID adds no participant to a commit. On a standalone server, a transaction that has asked for its ID
-//! commits nothing before the ID's marker.
+//! commits nothing before the ID's marker. Test: `status_survives_crash_of_standalone_server`.
 
 use super::Txn;
 use super::branches::BranchList;

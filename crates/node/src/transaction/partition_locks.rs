@@ -8,6 +8,7 @@
 //! holds the table's *call gate*, which TRUNCATE closes while it looks for writers.
 //!
 //! Invariant: a writer reads the catalog after it has passed. A gate opens only once all nodes have the new catalog.
+//! Test: `truncate_blocks_only_the_writers_of_its_partition_on_other_nodes`.
 
 use super::lock_set::{self, LockSet};
 use super::locks::Locker;

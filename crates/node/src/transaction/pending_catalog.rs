@@ -1,7 +1,7 @@
 //! Uncommitted catalog changes: an overlay on the committed catalog that the commit stores and publishes.
 //!
 //! Invariant: an overlay commits only under the catalog lock, and on top of the latest committed catalog. The session's
-//! private objects form a second layer, which is neither stored nor published.
+//! private objects form a second layer, which is neither stored nor published. Checked in `write`, `publish`.
 
 use super::default_partition::DefaultPartition;
 use crate::metadata::indexed_catalog::IndexedCatalog;
@@ -224,6 +224,7 @@ impl CatalogOverlay {
         branch: &dyn Branch,
         has_written: bool,
     ) -> Result<WrittenChange> {
+        costly_invariant!(self.is_locked(), "a catalog change commits under the catalog lock");
         let catalog = &self.shared.catalog;
         // `branch` may have an older snapshot, and may validate its reads. The catalog lock excludes other writers.
         let newest = LazyHomeBranch::new(&node.home);

@@ -4,8 +4,9 @@
 //! such locks is therefore only [tried](Phase::try_run). If a lock is not free, the phase is undone, and its caller
 //! takes the locks one at a time.
 //!
-//! Invariants: the steps at one participant run in the order in which they were added. A transaction neither writes nor
-//! locks anything else while it tries a phase, because that would be undone with it.
+//! Invariants:
+//! - The steps at one participant run in the order in which they were added.
+//! - A transaction neither writes nor locks anything else while it tries a phase, because that would be undone with it.
 
 use super::branches::Branches;
 use super::early_floor::EarlyFloor;

@@ -1,7 +1,7 @@
 //! The locks of a transaction whose schema change is prepared by other transactions.
 //!
 //! Invariant: the preparation lock excludes no writer, and its holder need not share the DDL lock. It can therefore be
-//! held for hours.
+//! held for hours. Test: `schema_changes::works_across_nodes`.
 
 use super::locks::Locker;
 use crate::concurrency::table_locks::{DDL_LOCK, ddl_lock_id};

@@ -3,8 +3,9 @@
 //!
 //! Invariants:
 //! - A record changes, and its branches are prepared, only under the cluster-wide lock of its identifier. The lock's
-//!   holder may therefore abort any branch that no record names.
+//!   holder may therefore abort any branch that no record names. Checked in `store_or_abort`, `delete_record`.
 //! - A record is stored before the transaction releases its table locks, and stays until all branches have committed.
+//!   Tests: `prepared_transactions_survive_loss_of_their_node`, `commit_prepared_is_atomic_across_a_crash`.
 //! - The commit timestamp is taken after all commit branches are prepared, so it exceeds every snapshot that has not
 //!   waited for them.
 
@@ -22,8 +23,8 @@ use crate::shared::recent_transactions::Ending;
 use crate::shared::transaction_status::{self, FIRST_ID, Status};
 use crate::sites::groups::decisions::commit_time;
 use atoll_model::{
-    CommitTime, DatabaseId, Error, ErrorKind, Outcome, ParticipantId, RelationId, Result, Timestamp, clock, invariant,
-    probes,
+    CommitTime, DatabaseId, Error, ErrorKind, Outcome, ParticipantId, RelationId, Result, Timestamp, clock,
+    costly_invariant, invariant, probes,
 };
 use atoll_ports::change_log::Stamp;
 use atoll_ports::cluster::{
@@ -59,6 +60,11 @@ async fn lock_record(node: &Arc<NodeContext>, lock: RelationId) -> Result<Arc<Tx
     let holder = Txn::begin(node, BranchOptions::default());
     holder.locker().acquire(lock, TableLock::Exclusive).await?;
     Ok(holder)
+}
+
+/// Returns true if a transaction of this node holds the lock of a record.
+fn is_locked(node: &NodeContext, record: &PreparedRecord) -> bool {
+    !node.table_locks.holders(prepared_lock_id(&record.info.gid)).is_empty()
 }
 
 /// Prepares a transaction that has passed its deferred checks. After an error, the caller rolls it back.
@@ -207,6 +213,7 @@ async fn store_or_abort(
     votes: Result<()>,
 ) -> Result<()> {
     delay_point("prepared transaction: between the prepares and the record").await;
+    costly_invariant!(is_locked(node, record), "a record is stored under the lock of its identifier");
     let error = match votes {
         Ok(()) => match registry::store(&*node.home.site, record).await {
             Err(error) if error.outcome() == Outcome::Determinate => error,
@@ -294,6 +301,7 @@ async fn commit_record(holder: &Txn, record: &mut PreparedRecord) -> Result<()> 
 async fn delete_record(node: &NodeContext, record: &PreparedRecord, outcome: Status) -> Result<()> {
     let is_committed = matches!(outcome, Status::Committed);
     invariant!(is_committed == record.decision.is_some(), "a prepared transaction ends as it was decided");
+    costly_invariant!(is_locked(node, record), "a record is deleted under the lock of its identifier");
     let branch = node.home.site.begin(BranchOptions::default()).await?;
     if transaction_status::has_block(&*branch, record.info.transaction)? {
         transaction_status::write_marker(&*branch, record.info.transaction, outcome)?;

@@ -3,7 +3,7 @@
 //! Invariants:
 //!
 //! - Their IDs come from a range that the committed catalog has skipped. They are therefore unique in the cluster, also
-//!   after a crash, and an object keeps its ID and its rows when it becomes shared.
+//!   after a crash, and an object keeps its ID and its rows when it becomes shared. Checked in `allocate_ids`.
 //! - Their rows commit only if the rest of the transaction does. They need not be durable, because a crash ends the
 //!   session.
 
@@ -14,7 +14,7 @@ use super::locks::Locker;
 use super::pending_catalog::CatalogOverlay;
 use crate::shared::context::NodeContext;
 use crate::shared::private_storage;
-use atoll_model::{Catalog, RelationId, Result};
+use atoll_model::{Catalog, RelationId, Result, costly_invariant};
 use atoll_ports::cluster::{CommitControl as _, PrivateObjects};
 use atoll_ports::site::{Branch, BranchOptions, Isolation};
 use std::sync::Arc;
@@ -36,6 +36,7 @@ pub(super) async fn allocate_ids(node: &Arc<NodeContext>, locks: &Locker<'_>, co
         let txn = Txn::begin(node, BranchOptions::default());
         txn.catalog_state.lock().overlay().skip_ids(range.end, lock);
         txn.commit().await?;
+        costly_invariant!(node.catalog.latest().next_id() >= range.end, "the catalog has skipped the private IDs");
         node.catalog.set_private_range(range);
     }
 }

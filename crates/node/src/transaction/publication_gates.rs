@@ -10,6 +10,7 @@
 //! A changefeed closes the gates of its new tables too, because their writers have left large values out of the log.
 //!
 //! Invariant: a writer reads the catalog after it has passed. The gates open only once all nodes have the new catalog.
+//! Test: `new_publication_stops_no_writer_on_another_node`.
 
 use super::lock_set::{self, LockSet};
 use super::locks::Locker;

@@ -2,6 +2,7 @@
 //!
 //! Invariant: such a commit stores its decision where it survives the loss of a region. With parallel commit, the votes
 //! of a lost region would be missing, and the rows in the other regions would stay locked and unreadable.
+//! Test: `nodes_of_other_regions_continue_when_one_is_cut_off_during_commits`.
 
 use super::branches::BranchList;
 use crate::coordinator::{CommitBranch, CommitPlan};

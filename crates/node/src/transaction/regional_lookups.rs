@@ -5,6 +5,7 @@
 //!
 //! Invariant: a lookup waits in one region only after it has released the values in all others. It would otherwise
 //! deadlock with a transaction that is moving the row to one of those.
+//! Test: `writes_wait_for_a_moving_row_and_follow_it`.
 
 use super::branches::Branches;
 use super::phase::Phase;

@@ -4,11 +4,12 @@
 //! against [`Snapshot::statement_catalog`].
 //!
 //! Invariant: while a saved snapshot exists, the undo log keeps its rows, and the purge keeps its fragments and indexes.
+//! Checked in `restore`.
 
 use super::Txn;
 use crate::concurrency::snapshot_registry::{Origin, Snapshot};
 use crate::snapshots;
-use atoll_model::{CommitTime, Result, SiteId, invariant};
+use atoll_model::{CommitTime, Result, SiteId, costly_invariant, invariant};
 use atoll_ports::cluster::SavedSnapshot;
 use atoll_ports::site::Isolation;
 use std::sync::Arc;
@@ -39,6 +40,10 @@ pub(super) fn restore(txn: &Txn, saved: &SavedSnapshot) {
         return;
     }
     let at = snapshot.at;
+    costly_invariant!(
+        state.timestamp.lock().oldest.is_some_and(|oldest| oldest <= at),
+        "the undo log keeps the rows of the saved snapshot at {at}"
+    );
     state.renew(txn.node.coordinator.ledger_time());
     state.timestamp.lock().current = Some(snapshot);
     state.local_branches.if_used(Vec::clear);

@@ -4,7 +4,7 @@
 //! fragments and indexes that the snapshot lacks.
 //!
 //! Invariant: such a transaction reads a table only if the newer definition fits the snapshot's rows, and changes or
-//! locks it only if the definition is the same.
+//! locks it only if the definition is the same. Test: `concurrent_ddl::works_across_nodes`.
 
 use crate::metadata::indexed_catalog::IndexedCatalog;
 use crate::snapshots::definitions::{keeps_columns, keeps_replicas};

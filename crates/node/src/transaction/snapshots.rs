@@ -11,6 +11,7 @@
 //! per scan (see [`atoll_ports::site`]). For such a transaction, the guarantee covers only the other participants.
 //!
 //! Invariant: the snapshots of all opened participants are mutually consistent.
+//! Test: `query_sees_all_of_a_transfer_or_none`.
 
 use super::branches::{BranchSet, Branches};
 use super::leaderless::LeaderlessAccess;

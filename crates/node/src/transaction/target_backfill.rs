@@ -1,6 +1,7 @@
 //! Copies existing rows to the target fragments of a repartition, and verifies the result.
 //!
 //! Invariant: a row is copied under its lock at the source fragment, or under an exclusive lock on the table.
+//! Checked in `fill_targets`.
 
 use super::branches::Branches;
 use super::placement::Placement;
@@ -9,8 +10,10 @@ use super::write::repartition::{self, TargetRouter, TargetWriter, TargetWrites, 
 use crate::rows::{self, Key};
 use crate::shared::context::NodeContext;
 use crate::sites::route;
-use atoll_model::{Error, ErrorKind, Fragmentation, Replication, Result, Row, Table, Value, invariant, probes};
-use atoll_ports::cluster::CopiedRows;
+use atoll_model::{
+    Error, ErrorKind, Fragmentation, Replication, Result, Row, Table, Value, costly_invariant, invariant, probes,
+};
+use atoll_ports::cluster::{CopiedRows, TableLock};
 use atoll_ports::digest::Digest;
 use atoll_ports::join::try_join_all;
 use atoll_ports::site::{KeyRange, LockMode, LockWait, Replica, RowChange};
@@ -111,6 +114,10 @@ impl TargetFiller<'_> {
     /// Copies all rows of a table to its empty target fragments. The caller must have locked the table exclusively and,
     /// for a derived table, filled the target fragments of its parent table. Reports each batch's rows to `progress`.
     pub(crate) async fn fill_targets(&self, table: &Arc<Table>, progress: &(dyn Fn(usize) + Sync)) -> Result<()> {
+        costly_invariant!(
+            table.target_fragments().is_empty() || self.branches.lock_set.holds(table.id, TableLock::Exclusive),
+            "rows are copied without their locks only under an exclusive lock on the table"
+        );
         let target = table.with_target_layout();
         if let Some(replicator) =
             self.node.replicator.as_ref().filter(|_| table.leaderless().and(target.leaderless()).is_some())

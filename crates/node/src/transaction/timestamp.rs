@@ -1,6 +1,7 @@
 //! Chooses the timestamp at which a transaction or a statement reads embedded data.
 //!
 //! Invariant: above `ReadCommitted`, the timestamp does not change once a branch has read at it or it is exported.
+//! Checked in `branches::open_branch_at`.
 
 use super::Txn;
 use super::branches::Branches;

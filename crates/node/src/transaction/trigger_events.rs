@@ -2,7 +2,9 @@
 //!
 //! Invariants:
 //! - The events of a trigger are taken together, so all from its first pending one on are pending.
+//!   Test: `a_rollback_restores_taken_events_and_forgets_later_ones`.
 //! - A rollback to a savepoint restores exactly the events that were pending there.
+//!   Test: `a_rollback_restores_taken_events_and_forgets_later_ones`.
 
 use atoll_model::{Error, RelationId, Result};
 use atoll_ports::cluster::{DeferredTrigger, DueTriggers, TriggerEventCodec};

@@ -2,9 +2,10 @@
 //! The cache uses fragment *versions* to detect that a fragment has changed.
 //!
 //! Invariant: a fragment in an external database has no version while this transaction may still change it.
+//! Checked in `external_version`.
 
 use crate::shared::context::NodeContext;
-use atoll_model::{Fragment, FragmentId, Outcome, Result, SiteEngine, SiteId};
+use atoll_model::{Fragment, FragmentId, Outcome, Result, SiteEngine, SiteId, costly_invariant};
 use atoll_ports::cluster::{FragmentRef, ReplicaAccess, UsedRegions};
 use atoll_ports::rare_mutex::RareMutex;
 use parking_lot::Mutex;
@@ -95,7 +96,13 @@ impl Usage<'_> {
 
     /// Returns the version of a fragment in an external database that the statement sees, if it is known.
     pub(super) fn external_version(&self, fragment: FragmentId) -> Option<u64> {
-        self.node.fragment_versions.version(fragment, self.usage_log.change_counter_at_start.load(Ordering::Acquire))
+        let start = self.usage_log.change_counter_at_start.load(Ordering::Acquire);
+        costly_invariant!(
+            !self.usage_log.uncommitted_fragments.is_used_and(|own| own.contains(&fragment))
+                || self.node.fragment_versions.version(fragment, start).is_none(),
+            "a fragment with uncommitted changes has no version"
+        );
+        self.node.fragment_versions.version(fragment, start)
     }
 
     /// Gives the changed fragments new versions. Call it when the transaction ends.

@@ -1,7 +1,7 @@
 //! Shares a statement's snapshot with the tasks of a distributed plan (see [`atoll_ports::exchange`]).
 //!
 //! Invariant: a view has the rows that a scan of its fragment would have returned when it was shared, and has passed
-//! the same checks.
+//! the same checks. Tests: `queries_and_own_writes_match_postgres`, `query_sees_all_of_a_transfer_or_none`.
 
 use super::Txn;
 use super::catalog::UsedIndexes;

@@ -8,7 +8,9 @@
 //! Invariants:
 //! - Only progress depends on the gates and on the list of writers. The table lock alone excludes writers.
 //! - An attempt that fails stops writers for at most [`MAX_HOLD`] and one round of requests.
+//!   Test: `only_conflicting_statements_wait_on_other_nodes`.
 //! - The wait-for graph and `pg_locks` show the transaction as a waiter for the exclusive lock throughout.
+//!   Test: `only_conflicting_statements_wait_on_other_nodes`.
 
 use super::lock_set::AwaitedLock;
 use super::locks::{Locker, POLL_INTERVAL};
