@@ -4,6 +4,7 @@
 //! same transaction can alter all of these.
 //!
 //! Invariant: a change that follows DDL is preceded by the catalog under which it was made.
+//! Test: `messages_equal_those_of_postgresql`.
 
 use crate::metadata::persist;
 use crate::metadata::stream_entry::StreamEntry;

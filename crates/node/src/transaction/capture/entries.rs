@@ -1,6 +1,7 @@
 //! Encodes row changes as entries of the change log, without copying the rows.
 //!
 //! Invariant: the changes decode as a [`LoggedChange`](atoll_ports::change_log::LoggedChange).
+//! Test: `slot_and_archive_share_the_log_and_outlast_each_other`.
 
 use crate::metadata::outbox;
 use crate::metadata::stream_entry::StreamEntry;

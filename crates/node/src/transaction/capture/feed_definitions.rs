@@ -2,10 +2,11 @@
 //!
 //! A changefeed otherwise describes all changes of a transaction by the catalog after it.
 //!
-//! Invariant: if a table has a record, its first one precedes all changes of the transaction.
+//! Invariant: if a table has a record, its first one precedes all changes of the transaction. Checked in `record`.
+//! Test: `later_ddl_of_a_transaction_does_not_alter_its_events`.
 
 use crate::shared::change_log::records::SchemaEffects;
-use atoll_model::{Column, Error, Result, Table};
+use atoll_model::{Column, Error, Result, Table, costly_invariant};
 use atoll_ports::change_log::{LoggedAction, LoggedChange};
 
 /// Records that a table has the definition `new` after the entry with this number, unless events would not show that.
@@ -30,6 +31,10 @@ pub(super) fn record(
     let number = start.unwrap_or(number);
     effects.changes.retain(|(own_number, own)| *own_number < number || !is_record(own));
     effects.changes.push((number, definition(new)?));
+    costly_invariant!(
+        effects.changes.iter().find(|(_, own)| is_record(own)).is_some_and(|(first, _)| *first == 0),
+        "the first definition of a table precedes all changes"
+    );
     Ok(())
 }
 

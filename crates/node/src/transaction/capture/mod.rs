@@ -1,8 +1,11 @@
 //! Captures a transaction's changes for the change log.
 //!
-//! Invariants: a change is recorded at every site with a serving replica of a fragment that it writes to, so the log
-//! adds no participant to the commit. A transaction captures nothing unless the log is on at its first write, and
-//! records what else it omits. Turning the log on, or widening it, therefore needs no table locks.
+//! Invariants:
+//! - A change is recorded at every site with a serving replica of a fragment that it writes to, so the log adds no
+//!   participant to the commit. Test: `skips_a_dead_node_only_if_other_replicas_have_its_changes`.
+//! - A transaction captures nothing unless the log is on at its first write, and records what else it omits. Turning
+//!   the log on, or widening it, therefore needs no table locks.
+//!   Test: `has_no_position_while_an_earlier_writer_is_open`.
 
 mod audience;
 mod definitions;

@@ -2,6 +2,7 @@
 //! of a statement, but the subscriber checks it after each row.
 //!
 //! Invariant: no change takes a unique value before an earlier one has freed it.
+//! Tests: `key_is_freed_before_it_is_taken`, `unique_value_is_freed_before_it_is_taken`.
 
 use super::entries::ChangeRef;
 use crate::rows::{self, Key};

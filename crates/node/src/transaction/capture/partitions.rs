@@ -4,6 +4,7 @@
 //! truncation. The events of a changefeed are rows, so those of its tables are read and logged too.
 //!
 //! Invariant: the record precedes these rows, so that they change nothing in a restore.
+//! Test: `random_scenarios_keep_all_guarantees`.
 
 use super::schema::{RemovedRows, removed_rows};
 use super::{Audience, Capture};

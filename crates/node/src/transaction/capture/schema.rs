@@ -1,6 +1,7 @@
 //! Determines what a catalog command does to the rows of a table.
 //!
 //! Invariant: a command that adds or removes stored rows is a gap, unless the log is known to describe its effect.
+//! Tests: `log_describes_all_changes_of_partitions`, `reloads_only_the_table_that_has_a_gap`.
 
 use crate::metadata::stream_entry::StreamEntry;
 use atoll_model::{

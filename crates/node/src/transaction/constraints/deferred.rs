@@ -6,6 +6,7 @@
 //!
 //! Invariant: a transaction commits only if each recorded value has a locked parent row or no longer has a child row. A
 //! violation stays recorded even after it is fixed, because a rollback to a savepoint may undo the fix.
+//! Test: `spilled_checks_find_violations_and_follow_savepoints`.
 
 use super::exclusion::{ConflictSearch, NewRow};
 use super::records::{KeyWithTables, UncheckedRow, UncheckedRowCodec, Violation, ViolationCodec};

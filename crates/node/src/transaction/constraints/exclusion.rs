@@ -8,7 +8,7 @@
 //! covers cascades and the checks that are deferred to the commit.
 //!
 //! Invariant: the lock is held until the transaction ends. Of two transactions with conflicting rows, the second one
-//! therefore sees the row of the first.
+//! therefore sees the row of the first. Test: `random_scenarios_keep_all_guarantees`.
 
 use super::MAX_CONCURRENT_LOOKUPS;
 use crate::rows::{self, Describe, Key};

@@ -1,8 +1,8 @@
 //! Constraint checks that a single replica cannot make: uniqueness across fragments, and the existence of parent rows.
 //!
 //! Invariant: the checks run after the rows are written. Each replica has locked its new unique values by then, and
-//! these locks cover the whole table. So if two transactions write the same value to different fragments, one waits
-//! and then sees the other's row.
+//! these locks cover the whole table. So if two transactions write the same value to different fragments, one waits and
+//! then sees the other's row. Tests: `keys_are_unique_across_fragments`, `random_scenarios_keep_all_guarantees`.
 
 pub(super) mod deferred;
 pub(super) mod exclusion;

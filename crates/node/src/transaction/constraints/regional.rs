@@ -8,6 +8,7 @@
 //! - A row that moves to another fragment is checked like a new one. It could otherwise pass between the probes of
 //!   another writer.
 //! - A transaction never sees two rows with one value, so its searches may stop at the first.
+//!   Test: `value_that_another_region_has_freed_since_the_snapshot_cannot_be_taken`.
 
 use super::{ConstraintChecker, PendingChecks};
 use crate::sites::route;

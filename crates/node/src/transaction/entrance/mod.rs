@@ -1,6 +1,7 @@
 //! The entrance that every change of rows passes. It applies the [rules], locks the table and checks its definition.
 //!
 //! Invariant: only this module makes a [`WritableTable`], and the write path accepts no other table.
+//! Test: `all_ways_obey_the_rules_on_each_node`.
 
 mod replica_identity;
 mod rules;

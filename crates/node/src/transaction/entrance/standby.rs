@@ -2,6 +2,7 @@
 //!
 //! Invariant: a change is checked when it is made, and again after its commit has a stamp. So once all nodes know of a
 //! demotion, a new stamp follows every commit that can still succeed.
+//! Tests: `standby_rejects_writes_until_it_is_promoted`, `switchover_and_the_way_back_lose_no_commit`.
 
 use super::Entrance;
 use crate::shared::context::NodeContext;

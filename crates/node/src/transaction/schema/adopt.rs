@@ -3,6 +3,7 @@
 //! Invariant: when a fragment with an adopted replica enters the catalog, every row of the adopted table is within the
 //! fragment's bounds, and none has the same unique key as a row in another fragment. Clients that bypass Atoll can
 //! break this later, because the site does not lock them out.
+//! Tests: `rejects_adoption_of_rows_outside_fragment_bounds`, `rejects_adoption_with_unique_value_in_another_fragment`.
 
 use super::storage::StorageChange;
 use crate::metadata::indexed_catalog::IndexedCatalog;

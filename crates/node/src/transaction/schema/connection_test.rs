@@ -1,7 +1,7 @@
 //! ALTER SITE: tests new options before they are accepted.
 //!
 //! Invariant: a site's new options refer to a reachable server that has the replicas which the catalog allocates to the
-//! site.
+//! site. Test: `alter_site_validates_and_applies_options`.
 
 use crate::metadata::indexed_catalog::IndexedCatalog;
 use crate::sites::registry::Sites;

@@ -1,7 +1,10 @@
 //! Schema changes that involve replica groups.
 //!
-//! Invariants: a group's definition is committed before any replica is placed in it, because only a committed group has
-//! a driver to run its replicated log. The definition is committed only if the group would be able to serve.
+//! Invariants:
+//! - A group's definition is committed before any replica is placed in it, because only a committed group has a driver
+//!   to run its replicated log. Test: `creates_uses_and_lists_groups`.
+//! - The definition is committed only if the group would be able to serve.
+//!   Test: `rejects_invalid_groups_on_postgresql`.
 
 use crate::concurrency::table_locks::DDL_LOCK;
 use crate::metadata::persist::Purge;

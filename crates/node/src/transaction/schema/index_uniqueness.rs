@@ -1,7 +1,7 @@
 //! Checks that no two fragments have the same values in a new unique index, by merging the scans of their B-trees.
 //!
 //! Invariant: each fragment is already unique on its own, and is stored in the embedded engine, which returns its
-//! values in the order of [`compare_keys`].
+//! values in the order of [`compare_keys`]. Test: `rejects_unique_index_with_duplicates_across_fragments`.
 
 use crate::rows::{Chunks, Describe as _, compare_keys, from_batch};
 use atoll_model::{Error, ErrorKind, Index, Result, Row, SqlType, Table, Value, probes};

@@ -1,8 +1,12 @@
 //! Schema changes: applies a catalog command to the transaction's uncommitted copy of the catalog, and prepares the
 //! sites for it.
 //!
-//! Invariants: a command takes effect only under the locks of its footprint. It also locks the affected tables
-//! exclusively, or the partitions that it truncates, so no row is written with an outdated definition.
+//! Invariants:
+//! - A command takes effect only under the locks of its footprint.
+//!   Test: `concurrent_ddl::works_in_a_standalone_server`.
+//! - It also locks the affected tables exclusively, or the partitions that it truncates, so no row is written with an
+//!   outdated definition. Checked in `storage::check_owner_is_locked`.
+//!   Tests: `ddl_waits_for_writers_and_writers_for_ddl`, `truncate_blocks_only_the_writers_of_its_partition`.
 
 pub(super) mod adopt;
 mod connection_test;

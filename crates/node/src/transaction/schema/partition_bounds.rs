@@ -1,7 +1,8 @@
-//! Checks stored rows against the bounds of a new partition: those of an attached table must be inside, and those of the
-//! default partition outside.
+//! Checks stored rows against the bounds of a new partition: those of an attached table must be inside, and those of
+//! the default partition outside.
 //!
 //! Invariant: a result counts only if the table is locked exclusively, or the fragment has not changed until it is.
+//! Checked in `check`, `check_committed`, `has_row_outside`.
 
 use super::storage::StorageChange;
 use super::visibility::check_sees_all_rows;
@@ -10,8 +11,9 @@ use crate::sites::route;
 use crate::transaction::default_partition::DefaultPartition;
 use atoll_model::{
     Catalog, CatalogCommand, ColumnId, Error, ErrorKind, FragmentBounds, PartitionBounds, RangeBound, Result, Table,
-    probes,
+    costly_invariant, probes,
 };
+use atoll_ports::cluster::TableLock;
 use atoll_ports::site::{Branch, BranchOptions, Isolation, KeyRange, Replica};
 use atoll_ports::task::delay_point;
 use futures::TryStreamExt as _;
@@ -56,6 +58,11 @@ impl DefaultPartition {
 
     /// Checks the partition under the table's exclusive lock.
     pub(super) async fn check(&self, storage: &StorageChange<'_>) -> Result<()> {
+        costly_invariant!(
+            storage.branches.lock_set.holds(self.table.id, TableLock::Exclusive)
+                || storage.branches.lock_set.is_postponed(self.table.id),
+            "a default partition is checked under the exclusive lock, unless that is postponed"
+        );
         Box::pin(check_sees_all_rows(&storage.branches, &self.table)).await?;
         for position in self.table.fragments.subtree(self.position) {
             let (branch, replica) = storage.latest_rows(&self.table, position).await?;
@@ -67,6 +74,10 @@ impl DefaultPartition {
     /// Checks the committed rows, under a lock that was [postponed](super::postponed_locks).
     pub(super) async fn check_committed(&self, storage: &StorageChange<'_>) -> Result<()> {
         let branches = &storage.branches;
+        costly_invariant!(
+            branches.lock_set.holds(self.table.id, TableLock::Exclusive),
+            "a default partition is checked again under the postponed lock"
+        );
         for position in self.table.fragments.subtree(self.position) {
             let replica = route::first_replica(&self.table, position)?;
             let site = branches.node.sites.get(replica.site)?.site;
@@ -106,6 +117,10 @@ impl StorageChange<'_> {
         table: &Arc<Table>,
         bounds: &PartitionBounds,
     ) -> Result<bool> {
+        costly_invariant!(
+            self.branches.lock_set.holds(table.id, TableLock::Exclusive),
+            "an attached table is checked under its exclusive lock"
+        );
         // The steps that validate the other constraints rely on this too.
         for position in 0..table.fragments.len() {
             self.wait_for_commits_to(table, position).await?;

@@ -5,9 +5,10 @@
 //! that it already had.
 //!
 //! Invariants:
-//! - Until it has the lock, the transaction neither defines, indexes, locks nor writes the table's earlier fragments.
-//!   A request for any lock on the table takes the exclusive one.
-//! - The default partitions are checked again under the lock.
+//! - Until it has the lock, the transaction neither defines, indexes, locks nor writes the table's earlier fragments. A
+//!   request for any lock on the table takes the exclusive one. Checked in `storage::check_owner_is_locked`,
+//!   `storage::build_index`.
+//! - The default partitions are checked again under the lock. Test: `large_attach_locks_its_table_only_at_the_commit`.
 
 use super::SchemaChange;
 use crate::shared::orphans::settle_group;

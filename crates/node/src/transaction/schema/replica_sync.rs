@@ -1,6 +1,7 @@
 //! Synchronizes the replicas of leaderless tables before their definition or placement changes.
 //!
 //! Invariant: the table is locked exclusively and every replica's node is in the term, so no replica accepts writes.
+//! Test: `both_sides_of_partition_accept_writes_and_converge`.
 
 use crate::shared::context::NodeContext;
 use crate::shared::damaged_sites;

@@ -1,10 +1,14 @@
 //! Spreads an unspread table in the transaction that creates a table co-located with it.
 //!
 //! Invariant: the rows are copied under the table's exclusive lock, from a snapshot that has all of them.
+//! Checked in `spread_parent`.
 
 use super::{SchemaChange, unspread_parent, visibility};
 use crate::transaction::target_backfill::TargetFiller;
-use atoll_model::{CatalogCommand, LayoutRequest, LayoutStep, RepartitionStep, Result, SpreadCause, Table};
+use atoll_model::{
+    CatalogCommand, LayoutRequest, LayoutStep, RepartitionStep, Result, SpreadCause, Table, costly_invariant,
+};
+use atoll_ports::cluster::TableLock;
 
 /// Locks the catalog, and spreads the [`unspread_parent`] of a command if it still has one.
 pub(in crate::transaction) async fn spread_parent(
@@ -23,6 +27,10 @@ pub(in crate::transaction) async fn spread_parent(
     schema.change_catalog(CatalogCommand::Layout { table: parent.name.clone(), step }).await?;
     let tables = schema.locks.catalog_overlay().await?.current.placement().changing_tables(parent.id);
     for table in &tables {
+        costly_invariant!(
+            schema.locks.lock_set.holds(table.id, TableLock::Exclusive),
+            "a table is spread under its exclusive lock"
+        );
         visibility::check_sees_all_rows(&schema.storage.branches, table).await?;
         filler.fill_targets(table, &|_| {}).await?;
     }

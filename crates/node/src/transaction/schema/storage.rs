@@ -1,7 +1,8 @@
 //! The storage side of a schema change: creates replicas, builds indexes and validates existing rows.
 //!
 //! Invariant: the caller holds exclusive locks on the tables, so their rows do not change meanwhile. Only an invalid
-//! index is built under a shared lock, and TRUNCATE locks only its partitions.
+//! index is built under a shared lock, and TRUNCATE locks only its partitions. Checked in `check_owner_is_locked`,
+//! `build_index`.
 
 use super::groups::uncommitted_group_error;
 use super::index_uniqueness;
@@ -17,9 +18,9 @@ use crate::transaction::truncation::has_only_truncated;
 use crate::transaction::write::repartition::{concurrent_requests, replicas_of};
 use atoll_model::{
     Catalog, CatalogCommand, EntryTable, Error, ErrorKind, Fragment, FragmentBounds, FragmentId, HiddenValue, Index,
-    IndexId, Result, RowPlacement, SiteEngine, SiteId, Table, Value, derived_values,
+    IndexId, Result, RowPlacement, SiteEngine, SiteId, Table, Value, costly_invariant, derived_values,
 };
-use atoll_ports::cluster::{Release, SiteInfo as _};
+use atoll_ports::cluster::{Release, SiteInfo as _, TableLock};
 use atoll_ports::join::join_all;
 use atoll_ports::progress::Progress;
 use atoll_ports::site::{Branch, BranchOptions, IndexStep, LockMode, ParticipantId, Replica, RowChange};
@@ -96,6 +97,7 @@ impl StorageChange<'_> {
                 if is_new && fragment.adopted.is_empty() && self.defines_on_first_write(next, site).await? {
                     continue;
                 }
+                self.check_owner_is_locked(fragment.id);
                 let replica = route::replica(table, fragment_index, site)?;
                 if existing.is_some_and(|old| self.may_postpone(old, table))
                     && self.defines_on_first_write(next, site).await?
@@ -113,6 +115,15 @@ impl StorageChange<'_> {
             waits.push(self.wait_for_commits(site, replicas, old));
         }
         join_all(waits).await.into_iter().collect()
+    }
+
+    /// Checks that no other transaction can write to a fragment that is about to be defined.
+    fn check_owner_is_locked(&self, fragment: FragmentId) {
+        let is_locked = |(owner, _): (&Arc<Table>, usize)| self.branches.lock_set.holds(owner.id, TableLock::Exclusive);
+        costly_invariant!(
+            self.node.catalog.latest().placement().fragment_by_id(fragment).is_none_or(is_locked),
+            "a committed fragment is defined only under the exclusive lock of its table"
+        );
     }
 
     /// Returns true if a cluster's groups would log a changed definition with the next write. See [`ColumnsVersion`].
@@ -231,6 +242,10 @@ impl StorageChange<'_> {
 
     /// Builds an index in every replica. Participants with embedded storage work concurrently.
     async fn build_index(&self, catalog: &Catalog, table: &Arc<Table>, index: IndexId) -> Result<()> {
+        costly_invariant!(
+            self.branches.lock_set.holds(table.id, TableLock::Exclusive),
+            "a valid index is built under the exclusive lock of its table"
+        );
         let mut queues: BTreeMap<Option<ParticipantId>, Vec<_>> = BTreeMap::new();
         for (position, fragment) in table.fragments.iter().enumerate() {
             for site in fragment.written_replicas() {

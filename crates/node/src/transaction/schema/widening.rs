@@ -2,7 +2,7 @@
 //! type, as the last value of an exhausted sequence does.
 //!
 //! Invariant: the rows keep their values and fragments, so they go straight to the replicas. No trigger, foreign key or
-//! change log sees them.
+//! change log sees them. Checked in `replace`.
 
 use super::storage::StorageChange;
 use super::visibility::check_sees_all_rows;
@@ -10,7 +10,7 @@ use crate::rows::{self, Chunks};
 use crate::sites::route;
 use atoll_model::{
     Catalog, CatalogCommand, Column, Error, IndexId, Result, Row, RowPlacement, SqlType, Table, TableChange, Value,
-    probes,
+    costly_invariant, probes,
 };
 use atoll_ports::digest::whole_rows;
 use atoll_ports::site::{Branch, KeyRange, Replica, RowChange, ScanRequest};
@@ -153,7 +153,9 @@ impl Widening<'_> {
     /// Deletes rows under the old definition, and inserts them under the new one.
     async fn replace(&self, table: Versions<'_>, fragment: usize, found: Vec<Row>) -> Result<()> {
         let widened = |mut row: Row| {
+            let placement = table.old.place(&row);
             table.new.widen_row(&mut row);
+            costly_invariant!(table.new.place(&row) == placement, "a widened row belongs to the same fragment");
             RowChange::Insert(row)
         };
         let insertions: Vec<RowChange> = found.iter().cloned().map(widened).collect();

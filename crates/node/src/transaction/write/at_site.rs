@@ -1,6 +1,7 @@
 //! Updates one row of an external database with a single statement, which locks the row and computes the new values.
 //!
 //! Invariant: the update can violate only CHECK constraints, for which the caller gets the new row.
+//! Test: `updates_at_a_site_obey_constraints`.
 
 use super::Writer;
 use crate::shared::context::NodeContext;

@@ -1,7 +1,8 @@
 //! Writes to replicas that are being backfilled.
 //!
 //! Invariant: writers and the backfill task both lock a row at the first serving replica before they write it to the
-//! new replica, so their writes to that row are serialized.
+//! new replica, so their writes to that row are serialized. Tests: `large_move_keeps_concurrent_writes`,
+//! `random_scenarios_keep_all_guarantees`.
 
 use crate::rows::{self, AfterImage};
 use crate::shared::context::NodeContext;

@@ -8,7 +8,7 @@
 //! - Memory does not grow with the number of rows. The queue and the keys of the children can spill, and the children
 //!   are locked and written in chunks.
 //! - The queue keeps the order of the writes. A row can take over the key of another only in the same write or in a
-//!   later one, so no child is mistaken for that of its parent's successor.
+//!   later one, so no child is mistaken for that of its parent's successor. Test: `foreign_keys_agree_with_postgresql`.
 
 use super::Writer;
 use super::cascade_order::{is_order_irrelevant, vacating_order};

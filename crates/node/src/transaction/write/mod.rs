@@ -2,8 +2,10 @@
 //!
 //! Invariants:
 //! - Rows are written only to a [`WritableTable`], so each change has passed the [entrance](super::entrance).
+//!   Test: `all_ways_obey_the_rules_on_each_node`.
 //! - Old rows are deleted first, then new rows are written. Uniqueness across fragments, foreign keys and cascades are
-//!   then checked against the result.
+//!   then checked against the result. Tests: `unique_values_are_checked_against_the_final_rows`,
+//!   `foreign_keys_agree_with_postgresql`.
 
 pub(super) mod at_site;
 pub(super) mod backfill;
@@ -308,6 +310,7 @@ impl Writer<'_> {
         placed: Vec<PlacedChange>,
         mut checks: Option<&mut PendingChecks<'_>>,
     ) -> Result<()> {
+        unread_values::check_stay_in_place(table, &placed);
         let target_changes = target_writes(&self.placement.catalog, table, &placed)?;
         let captured = self.capture.encode(table, audience, &placed)?;
         let mut entry_changes = self.entry_changes(table, definitions, &placed)?;

@@ -1,8 +1,11 @@
 //! Writes to the target fragments of a split, a merge, a layout change or a rekey.
 //!
-//! Invariants: a transaction writes a row to a target fragment only while it holds that row's lock at the source
-//! fragment's first replica. Targets start empty and miss no write. A target's rows are therefore never out of date,
-//! and a target can lack only rows that have not been written since it was created.
+//! Invariants:
+//! - A transaction writes a row to a target fragment only while it holds that row's lock at the source fragment's first
+//!   replica. Test: `random_scenarios_keep_all_guarantees`.
+//! - Targets start empty and miss no write. A target's rows are therefore never out of date, and a target can lack only
+//!   rows that have not been written since it was created.
+//!   Test: `split_does_not_block_writers_yields_to_ddl_and_survives_crash`.
 
 use super::backfill::BackfillWriter;
 use crate::rows::{self, AfterImage};

@@ -3,12 +3,13 @@
 //! A statement reads whole rows if its plan expects that. This is the fallback for a plan that has become outdated.
 //!
 //! Invariant: an unread value is written only to the replicas that already store it under the same key, and to an
-//! archive that has it in an earlier row of that key.
+//! archive that has it in an earlier row of that key. Checked in `check_stay_in_place`.
+//! Test: `log_omits_unchanged_values_until_a_changefeed_needs_them`.
 
 use super::Writer;
 use crate::transaction::capture::Audience;
 use crate::transaction::placement::PlacedChange;
-use atoll_model::{ColumnMask, Error, ErrorKind, Result, Table, Value};
+use atoll_model::{ColumnMask, Error, ErrorKind, Result, Table, Value, costly_invariant};
 use atoll_ports::site::{LockMode, LockWait, RowChange};
 use std::sync::Arc;
 
@@ -59,4 +60,19 @@ impl Writer<'_> {
         }
         Ok(())
     }
+}
+
+/// Checks that changes which are about to be stored write no unread value to a replica that lacks it.
+pub(super) fn check_stay_in_place(table: &Table, placed: &[PlacedChange]) {
+    let stays = |own: &PlacedChange| match &own.change {
+        RowChange::Update { old, new } if new.iter().any(Value::is_unread) => {
+            own.from == own.to
+                && table.key_of(old) == table.key_of(new)
+                && table.target_fragments().is_empty()
+                && own.to.is_none_or(|position| table.fragments[position].joining.is_empty())
+        }
+        RowChange::Insert(new) => !new.iter().any(Value::is_unread),
+        RowChange::Update { .. } | RowChange::Delete(_) => true,
+    };
+    costly_invariant!(placed.iter().all(stays), "an unread value is written only where it is already stored");
 }
