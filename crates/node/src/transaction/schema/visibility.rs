@@ -1,12 +1,14 @@
 //! Determines whether a snapshot above READ COMMITTED has the latest rows of a table. A validation or a copy that reads
 //! an outdated snapshot would miss rows.
 //!
-//! Invariant: the table is locked exclusively, so a result holds until the transaction ends.
+//! Invariant: a result is recorded only under the table's exclusive lock, so it holds until the transaction ends.
+//! Test: `first_use_fails_if_a_commit_follows_the_snapshot_during_the_wait`.
 
 use crate::rows::{self, Chunks};
 use crate::sites::route;
 use crate::transaction::branches::Branches;
 use atoll_model::{Error, ErrorKind, Result, Row, SiteEngine, Table};
+use atoll_ports::cluster::TableLock;
 use atoll_ports::site::{Branch, BranchOptions, Isolation, LockMode, Replica};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use std::cmp::Ordering;
@@ -72,7 +74,10 @@ async fn is_current(branches: &Branches<'_>, replica: &Replica) -> Result<bool> 
         (None, None) => true,
         (None, Some(own)) => own.version(replica).await?.is_some() || equals_latest(branches, &*own, replica).await?,
     };
-    results.lock().insert(key, is_current);
+    let table = replica.table.id;
+    if branches.lock_set.holds(table, TableLock::Exclusive) || branches.lock_set.is_postponed(table) {
+        results.lock().insert(key, is_current);
+    }
     Ok(is_current)
 }
 

@@ -2,7 +2,7 @@
 
 use atoll_e2e::cluster::Cluster;
 use atoll_e2e::server::{Atoll, PostgreSql, Server};
-use atoll_e2e::sql_helpers::{connect, expect_sql_error, rows, run};
+use atoll_e2e::sql_helpers::{await_query_result, connect, expect_sql_error, rows, run};
 use atoll_e2e::wire::Client;
 
 const TABLES: &str = "
@@ -90,4 +90,22 @@ fn xmin_changes_only_with_its_row() -> std::io::Result<()> {
 fn xmin_changes_only_with_its_row_on_three_nodes() {
     let cluster = Cluster::start(3);
     check_versions(cluster.node(1), cluster.node(2));
+}
+
+#[test]
+fn first_use_fails_if_a_commit_follows_the_snapshot_during_the_wait() {
+    let atoll = Atoll::start();
+    let mut reader = connect(&atoll);
+    let mut writer = connect(&atoll);
+    run(&mut writer, TABLES);
+    run(&mut writer, "BEGIN; INSERT INTO t VALUES (3, -1, NULL)");
+    run(&mut reader, "BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT count(*) FROM t");
+    std::thread::scope(|scope| {
+        // If this succeeded, the transaction could validate a constraint without the new row.
+        let waiting = scope.spawn(|| expect_sql_error(&mut reader, "SELECT xmin FROM t").0);
+        let waiters = "SELECT count(*) FROM pg_stat_activity WHERE wait_event_type = 'Lock'";
+        await_query_result(&mut connect(&atoll), waiters, &["1"]);
+        run(&mut writer, "COMMIT");
+        assert_eq!(waiting.join().expect("the query should fail"), "40001");
+    });
 }
