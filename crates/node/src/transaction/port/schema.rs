@@ -49,7 +49,7 @@ impl SchemaChanges for Txn {
         let spreads_parent = schema::unspread_parent(&self.catalog(), &command).is_some();
         // Pending checks refer to their constraints by name and to fragments, and hold values of the current types.
         if spreads_parent || schema::invalidates_deferred_checks(&command) {
-            self.deferred().check_all_deferred().await?;
+            self.node.deadlocks().with_deadlock_detection(self.id, self.deferred().check_all_deferred()).await?;
         }
         if spreads_parent {
             Box::pin(spread::spread_parent(self.schema(), self.target_fill(), &command)).await?;
