@@ -43,7 +43,7 @@ impl ReadTimestamp {
     /// Makes a saved snapshot the current one, and keeps what it reads.
     pub(super) fn hold(&mut self, snapshot: &Arc<Snapshot>) {
         self.current = Some(snapshot.clone());
-        self.oldest.get_or_insert(snapshot.at);
+        self.oldest = Some(self.oldest.map_or(snapshot.at, |oldest| oldest.min(snapshot.at)));
         // Statements nest, so an earlier one that still runs outlasts this one.
         if self.saved.strong_count() == 0 {
             self.saved = Arc::downgrade(snapshot);
