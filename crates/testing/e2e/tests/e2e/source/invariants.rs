@@ -1,10 +1,12 @@
-//! Checks that each invariant in the module headers of replication and storage names its check or its test.
+//! Checks that each invariant in the module headers of transactions, replication and storage names its check or its test.
 //!
 //! An invariant is a paragraph with "Invariant:", or an item of the list after "Invariants:". It needs one of these:
 //!
 //! - "Checked in `a`, `module::b`.": functions that use `invariant!`, in the same file or in a module of the
 //!   same crate.
 //! - "Tests: `a`, `module::b`, `c.txt`.": tests anywhere in the workspace, or scripts of the protocols.
+//!
+//! `tests/unchecked-invariants.txt` lists the exceptions.
 
 use regex::Regex;
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,7 +19,17 @@ type TestResult<T = ()> = Result<T, Box<dyn std::error::Error>>;
 type Sources = BTreeMap<PathBuf, String>;
 
 /// The directories whose headers are checked.
-const CHECKED: &[&str] = &["protocol/src", "node/src/sites/groups", "storage/src/kv"];
+const CHECKED: &[&str] = &[
+    "node/src/concurrency",
+    "node/src/coordinator",
+    "node/src/metadata",
+    "node/src/shared/change_log",
+    "node/src/sites/groups",
+    "node/src/transaction",
+    "protocol/src",
+    "storage/src/kv",
+    "storage/src/rows",
+];
 
 fn read_sources(path: &Path, sources: &mut Sources) -> io::Result<()> {
     if path.is_dir() {
@@ -107,7 +119,15 @@ fn every_stated_invariant_has_a_check_or_a_test() -> TestResult {
     read_sources(&crates, &mut sources)?;
     let directories: Vec<PathBuf> = CHECKED.iter().map(|directory| crates.join(directory)).collect();
     assert!(directories.iter().all(|directory| directory.is_dir()), "{directories:?}");
-    let violations = violations(&sources, &directories)?;
+    let mut violations = violations(&sources, &directories)?;
+    let exceptions = fs::read_to_string(atoll_e2e::repository().join("tests/unchecked-invariants.txt"))?;
+    for file in exceptions.lines().filter(|line| !line.starts_with('#')) {
+        let excused = format!("{}: no check or test", crates.join(file).display());
+        match violations.iter().position(|violation| violation.starts_with(&excused)) {
+            Some(position) => drop(violations.remove(position)),
+            None => violations.push(format!("{file} has fewer unchecked invariants than are listed")),
+        }
+    }
     assert!(violations.is_empty(), "{}", violations.join("\n"));
     Ok(())
 }
