@@ -416,8 +416,9 @@ impl TransactionBlock {
     }
 
     /// Removes the hidden parts of the schema changes that have failed or have been rolled back.
-    fn discard_preparations(&self) -> BoxFuture<'static, ()> {
-        let open = self.current.txn().cloned();
+    pub(super) fn discard_preparations(&self) -> BoxFuture<'static, ()> {
+        // A failure without a savepoint has rolled the transaction back.
+        let open = self.current.txn().filter(|_| !self.current.is_failed() || self.current.savepoints() > 0).cloned();
         let has_ended = open.is_none();
         let cx = self.context(open.unwrap_or_else(|| self.state.begin(BranchOptions::default())), vec![]);
         Box::pin(async move {

@@ -44,7 +44,7 @@ use atoll_ports::audit::Protocol;
 use atoll_ports::cluster::Transaction;
 use atoll_ports::connection::ClientConnection;
 use atoll_ports::counters::Event;
-use atoll_ports::interrupt::interruptible;
+use atoll_ports::interrupt::{interruptible, uninterruptible};
 use atoll_ports::mailbox::Mailbox;
 use atoll_ports::scheduler::{Owner, OwnerHandle};
 use atoll_ports::session::{
@@ -467,6 +467,10 @@ impl Session for SqlSession {
             self.block.timer.stop()
         }
         let result = if self.block.current.is_explicit() {
+            // Other writers must not obey the constraints of a failed change until the client sends ROLLBACK.
+            if self.block.current.is_failed() && self.state.preparation_count() > 0 {
+                uninterruptible(self.block.discard_preparations()).await;
+            }
             Ok(())
         } else if let Some(replay) = self.block.replay.take().filter(|_| !failed && !self.block.current.is_failed()) {
             let SqlSession { block, cursors, superuser_cache, .. } = &mut *self;

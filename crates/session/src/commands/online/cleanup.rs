@@ -1,6 +1,6 @@
 //! Discards the hidden parts of schema changes that will not be committed.
 //!
-//! A session does that when it rolls back, so that its client's next statement does not meet them. A job handles what
+//! A session does that when it fails or rolls back, so that later statements do not meet them. A job handles what
 //! remains after a lost connection, a crash or a long wait.
 
 use crate::commands::{locks, phase};
