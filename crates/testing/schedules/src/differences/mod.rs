@@ -149,13 +149,11 @@ static DIFFERENCES: &[Difference] = &[
             && case.history.others_since(*transaction, *transaction).any(replaces_input)
     }),
     diverging(RARE_DIFFERENCES, "its snapshot can include the commits during that wait", |case| {
-        let takes_snapshot = |event: &&Event| {
-            !event.footprint.used.is_empty() && !matches!(event.statement, Statement::Ddl(_, Ddl::Lock(_)))
-        };
-        let first = case.history.transaction(case.event.transaction).find(takes_snapshot);
-        case.event.isolation != Isolation::ReadCommitted
-            && first
-                .is_some_and(|ddl| ddl.time < case.event.time && ddl.footprint.locks_whole_table && ddl.has_waited())
+        earlier_snapshot_taker(case).is_some_and(|ddl| ddl.footprint.locks_whole_table && ddl.has_waited())
+    }),
+    diverging(RARE_DIFFERENCES, "nor does a statement that fails before it reads", |case| {
+        let is_rejected = |sqlstate: &str| ["0A", "2B", "42"].contains(&&sqlstate[..2]);
+        earlier_snapshot_taker(case).is_some_and(|first| first.subject_error().is_some_and(is_rejected))
     }),
     diverging(RARE_DIFFERENCES, "widens an integer column keeps its snapshot of that table", |case| {
         let Event { time, transaction, isolation, footprint, .. } = case.event;
@@ -296,6 +294,15 @@ pub fn find(case: &Case<'_>) -> Option<&'static Difference> {
         return Some(&SEVERAL_ERRORS);
     }
     DIFFERENCES.iter().find(|difference| difference.applies_to(case))
+}
+
+/// Returns the earlier statement at which PostgreSQL has taken the snapshot of the whole transaction, if any.
+fn earlier_snapshot_taker<'a>(case: &'a Case<'_>) -> Option<&'a Event> {
+    let takes_snapshot = |event: &&Event| {
+        !event.footprint.used.is_empty() && !matches!(event.statement, Statement::Ddl(_, Ddl::Lock(_)))
+    };
+    let first = case.history.transaction(case.event.transaction).find(takes_snapshot)?;
+    (case.event.isolation != Isolation::ReadCommitted && first.time < case.event.time).then_some(first)
 }
 
 fn follows_rollback(case: &Case<'_>) -> bool {
