@@ -13,6 +13,6 @@ INSERT INTO a VALUES (1, 4);
 1: ROLLBACK;
 1: BEGIN;
 1: ALTER TABLE a ADD CHECK (v < 7);
-1: SELECT missing FROM a;
+1: SELECT 1 / (v - v) FROM a;
 2: UPDATE a SET v = 7;
 1: ROLLBACK;
