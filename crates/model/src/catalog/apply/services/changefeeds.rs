@@ -99,7 +99,9 @@ pub(crate) fn check(catalog: &Catalog, before: &Catalog) -> Result<()> {
                     .hint("Drop the changefeed, or change its tables with ALTER CHANGEFEED ... FOR.")
             })
         };
-        if catalog.repositories.logged().is_none() {
+        // The catalog of a backup has no repositories, and a restore applies commands to it.
+        let is_from_backup = before.repositories.logged().is_none() && before.changefeeds.contains_key(&feed.id);
+        if catalog.repositories.logged().is_none() && !is_from_backup {
             let message = format!("changefeed \"{}\" needs the change log", feed.name);
             return Err(Error::new(ErrorKind::NotInPrerequisiteState, message)
                 .hint("A repository must have the option log 'on' for as long as there are changefeeds."));

@@ -299,6 +299,20 @@ fn backup_after_an_online_rewrite_keeps_the_unread_log() {
 }
 
 #[test]
+fn backup_with_a_changefeed_and_a_temporary_schema_is_restored() {
+    let atoll = Atoll::start();
+    let (_repository, mut client) = start_log(&atoll);
+    run_all(
+        &mut client,
+        "CREATE TABLE t (k int PRIMARY KEY); INSERT INTO t VALUES (1); CREATE CHANGEFEED f FOR t INTO changes;
+         CREATE TEMP TABLE scratch (k int PRIMARY KEY); CREATE TEMP VIEW recent AS SELECT * FROM t;
+         BACKUP TO vault; RESTORE TABLE t AS restored FROM vault",
+    );
+    assert_eq!(rows(&mut client, "SELECT k FROM restored"), ["1"]);
+    assert_eq!(expect_sql_error(&mut client, "ALTER REPOSITORY vault OPTIONS (log 'off')").0, "55000");
+}
+
+#[test]
 fn rows_that_the_switch_fills_give_no_updates() {
     let atoll = Atoll::start();
     let (_repository, mut client) = start_log(&atoll);
