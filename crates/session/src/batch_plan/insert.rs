@@ -163,11 +163,16 @@ fn separate_events(query: &mut tree::Query, alias: &str, is_grouped: bool, has_j
     Some(())
 }
 
-/// True if the operator can process a batch after [`separate_events`]. The change itself is checked separately.
+/// True if the operator can process a batch after [`separate_events`]. The actions of a change have further checks.
 fn allows_operator(operator: &Relation) -> bool {
     use Relation::{Aggregate, Distinct, Filter, Join, Map, Modify, Project, Scan, Sort};
     let is_allowed = match operator {
-        Modify(..) => return true,
+        Modify(..) => {
+            // These expressions include the constraints of the table and of its domains.
+            let mut reads_tables = false;
+            operator.for_each_expr(&mut |expr| reads_tables |= expr.any(&mut may_read_tables));
+            return !reads_tables;
+        }
         Aggregate(_, aggregate) => {
             aggregate.calls.iter().all(|(_, call)| AGGREGATES.contains(&call.call.function.name))
         }
@@ -182,14 +187,21 @@ fn has_row_wise_exprs(operator: &Relation, volatile_functions: &[&str]) -> bool 
     all
 }
 
-/// True if the expression has no subquery, and calls no volatile functions except the given ones.
+/// True if the expression reads no table, and calls no volatile functions except the given ones.
 fn is_row_wise(expr: &Expr, volatile_functions: &[&str]) -> bool {
     !expr.any(&mut |part| match &part.kind {
         ExprKind::Call(call) => {
-            call.function.volatility == Volatility::Volatile && !volatile_functions.contains(&call.function.name)
+            let is_volatile = call.function.volatility == Volatility::Volatile;
+            may_read_tables(part) || (is_volatile && !volatile_functions.contains(&call.function.name))
         }
         kind => matches!(kind, ExprKind::Subquery(_)),
     })
+}
+
+/// True for the call of a routine that may read what earlier events have written. In a batch, it would miss those rows.
+fn may_read_tables(expr: &Expr) -> bool {
+    let ExprKind::Call(call) = &expr.kind else { return false };
+    call.routine.is_some() && call.function.volatility != Volatility::Immutable
 }
 
 fn allows_update(update: &ConflictUpdate) -> bool {

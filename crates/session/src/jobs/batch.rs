@@ -127,8 +127,8 @@ impl Batch<'_> {
 
 /// Returns true if the error was caused by the events' data, rather than by a transient or general problem.
 fn is_event_error(error: &Error) -> bool {
-    // Cardinality violation, data exception, integrity violation, program limit.
-    ["21", "22", "23", "54", "P0"].iter().any(|class| error.kind().sqlstate().starts_with(class))
+    // Cardinality violation, data exception, integrity violation, triggered data change, check option, program limit.
+    ["21", "22", "23", "27", "44", "54", "P0"].iter().any(|class| error.kind().sqlstate().starts_with(class))
 }
 
 /// Returns true if the statement may succeed with fewer events.

@@ -63,6 +63,11 @@ impl Program {
             for statement in statements {
                 statement.run(&session.begin_statement().await?, &events.topic, rows.clone()).await?;
             }
+            // At the commit, a deferred trigger would see the writes of later events.
+            if cx.txn.has_deferred_triggers() {
+                let context = Box::new(session.begin_statement().await?.run_context());
+                Box::pin(atoll_query::row::fire_deferred_triggers(&context, true)).await?;
+            }
             if has_deferred_keys {
                 let checked = check_deferred_keys(&*cx.txn).await;
                 checked.map_err(|error| atoll_query::row::redact_violation(error, &*cx.txn, cx.identity(), &[]))?;

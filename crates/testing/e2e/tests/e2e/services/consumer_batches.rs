@@ -60,7 +60,7 @@ fn assert_consumers_match_per_event_results(cases: &[Case], batched: &str) {
             rejected += usize::from(client.query(&one_event).is_err());
         }
         let expected = contents(&mut client);
-        run(&mut client, "DROP TABLE ev, u, t");
+        run(&mut client, "DROP TABLE ev, u, t CASCADE");
 
         create_tables(&mut client, case);
         run(&mut client, &format!("CREATE TOPIC ev ({COLUMNS}) WITH (fragments = 3)"));
@@ -71,7 +71,7 @@ fn assert_consumers_match_per_event_results(cases: &[Case], batched: &str) {
         let state = rows(&mut client, "SELECT rejected, batched FROM atoll.consumers");
         assert_eq!(state, [format!("{rejected},{batched}")], "{statements}");
         run(&mut client, "DROP TOPIC ev CASCADE");
-        run(&mut client, "DROP TABLE u, t");
+        run(&mut client, "DROP TABLE u, t CASCADE");
     }
 }
 
@@ -99,6 +99,33 @@ fn unbatchable_statements_run_once_per_event() {
             u_columns: "k int, v int REFERENCES t DEFERRABLE INITIALLY DEFERRED",
             statements: "INSERT INTO u SELECT k, v FROM ev WHERE op = 'ref'; \
                          INSERT INTO t SELECT k + 0, v FROM ev WHERE op = 'put' ON CONFLICT DO NOTHING",
+            ..DEFAULT_CASE
+        },
+        // A function must see the rows of earlier events.
+        Case {
+            setup_sql: "CREATE OR REPLACE FUNCTION seen() RETURNS bigint STABLE LANGUAGE plpgsql \
+                        AS 'BEGIN RETURN (SELECT count(*) FROM u); END'",
+            statements: "INSERT INTO u SELECT k, seen() FROM ev",
+            ..DEFAULT_CASE
+        },
+        Case {
+            u_columns: "k int, v int CHECK (seen() < 3)",
+            statements: "INSERT INTO u SELECT k, v FROM ev",
+            ..DEFAULT_CASE
+        },
+        // A deferred trigger must not see the rows of later events.
+        Case {
+            setup_sql: "CREATE OR REPLACE FUNCTION check_sum() RETURNS trigger LANGUAGE plpgsql AS \
+                        'BEGIN ASSERT (SELECT sum(v) FROM u WHERE k = NEW.k) >= 0; RETURN NULL; END'; \
+                        CREATE CONSTRAINT TRIGGER check_sum AFTER INSERT ON u INITIALLY DEFERRED \
+                        FOR EACH ROW EXECUTE FUNCTION check_sum()",
+            statements: "INSERT INTO u SELECT k, v FROM ev",
+            ..DEFAULT_CASE
+        },
+        // An event that violates a check option must not stop the consumer.
+        Case {
+            setup_sql: "CREATE VIEW positive AS SELECT * FROM u WHERE v > 0 WITH CHECK OPTION",
+            statements: "INSERT INTO positive SELECT k, v FROM ev",
             ..DEFAULT_CASE
         },
     ];
