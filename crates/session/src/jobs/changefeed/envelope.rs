@@ -139,8 +139,11 @@ impl TableFormat {
         } else {
             datums::from_column(value.clone(), column, ty)
         };
-        let json = datum.and_then(|datum| to_jsonb(&datum, &self.settings));
-        json.map_or_else(|_| quote(&text::to_text(&column.ty, value)), |json| json.to_string())
+        match datum.and_then(|datum| to_jsonb(&datum, &self.settings)) {
+            // The object of the row adds a level.
+            Ok(json) if json.depth() < text::MAX_STORED_JSONB_DEPTH => json.to_string(),
+            _ => quote(&text::to_text(&column.ty, value)),
+        }
     }
 }
 

@@ -120,6 +120,11 @@ fn events_follow_rows_and_definitions() {
     run_all(&mut client, "CREATE SITE other; MOVE FRAGMENT \"atoll.feed_f\" TO other; ALTER CHANGEFEED f RESTART");
     take_events(&mut client, &["t", "r|{n:2}", "r|{n:3}"]);
 
+    // A topic cannot store this value as jsonb.
+    let deep = "[".repeat(600) + "]".repeat(600).as_str();
+    run_all(&mut client, &format!("ALTER TABLE loose ADD j json; INSERT INTO loose VALUES (4, '{deep}')"));
+    take_events(&mut client, &[format!("c|{{j:{deep},n:4}}").as_str()]);
+
     run_all(&mut client, "CREATE TEMP TABLE scratch (n int); CREATE ROLE reader");
     for (statement, sqlstate) in [
         ("DROP TABLE loose CASCADE", "2BP01"),
