@@ -11,8 +11,8 @@ use crate::ddl::steps::CatalogPreview;
 use crate::ddl::table_parts::rebuild;
 use crate::ddl::{Binder, BoundDdl};
 use atoll_model::{
-    Catalog, CatalogCommand, Error, ErrorKind, NamespaceCommand, ObjectCommand, ObjectId, PublicationCommand,
-    RelationId, ReplicaIdentity, Result, Table, TableChange, TypeChange, TypeCommand,
+    Catalog, CatalogCommand, Error, ErrorKind, Fragmentation, NamespaceCommand, ObjectCommand, ObjectId,
+    PublicationCommand, RelationId, ReplicaIdentity, Result, Table, TableChange, TypeChange, TypeCommand,
 };
 use atoll_ports::session::Notice;
 use atoll_sql::syntax::tree::ObjectKind;
@@ -86,8 +86,8 @@ impl Closure {
 
     fn append_steps(mut self, binder: &Binder<'_>, bound: &mut BoundDdl) -> Result<()> {
         self.check_keeps_partition_keys(binder.catalog)?;
-        // Newer objects come first, so a derived table precedes its parent.
-        self.objects.sort_by_cached_key(|object| (phase(binder.catalog, object), Reverse(object.clone())));
+        let catalog = binder.catalog;
+        self.objects.sort_by_cached_key(|object| (phase(catalog, object), Reverse(recency(catalog, object))));
         let mut preview = CatalogPreview::new(binder, bound);
         for object in &self.objects {
             let binder = preview.after(bound)?;
@@ -209,6 +209,18 @@ fn phase(catalog: &Catalog, object: &ObjectId) -> u8 {
         ObjectId::Schema(_) => 6,
         _ => 5,
     }
+}
+
+/// Orders objects from the oldest to the newest. A derived table follows its parent, even if it was created before it.
+fn recency(catalog: &Catalog, object: &ObjectId) -> (ObjectId, usize) {
+    if let ObjectId::Relation(id) = object
+        && let Some(table) = catalog.tables().get(id)
+        && let Fragmentation::Derived { parent, .. } = &table.fragmentation
+    {
+        let (newest, depth) = recency(catalog, &ObjectId::Relation(*parent));
+        return (newest.max(object.clone()), depth + 1);
+    }
+    (object.clone(), 0)
 }
 
 fn drop_one(binder: &Binder<'_>, object: &ObjectId, bound: &mut BoundDdl) -> Result<()> {
