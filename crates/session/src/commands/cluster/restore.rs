@@ -16,6 +16,7 @@ use atoll_model::{
     BOOTSTRAP_ROLE, Catalog, CatalogCommand, ClusterId, Column, DatabaseId, Error, ErrorKind, ObjectId, RelationId,
     RestorePlan, RestoreScope, Result, Schema, SchemaId, SiteMapping, SqlType, Table, Value, text,
 };
+use atoll_ports::backup::has_backed_up_rows;
 use atoll_ports::session::{Execution, Notice, ObjectStoreRef, ResultColumn};
 use atoll_query::access::Identity;
 use atoll_query::interrupt::Interrupt;
@@ -221,7 +222,14 @@ pub(crate) async fn copy_for_standby(
     copy: Arc<dyn StandbyCopy>,
     progress: &Arc<Progress>,
 ) -> Result<()> {
-    source.catalog = without_temporary_objects(source.catalog, &Interrupt::new(Arc::default()))?;
+    let reduced = without_temporary_objects(source.catalog.clone(), &Interrupt::new(Arc::default()))?;
+    // The standby gets the temporary objects back when it follows, so it needs the values that depend on them.
+    let keeps_tables = source.catalog.tables().values().all(|table| {
+        !has_backed_up_rows(&source.catalog, table) || reduced.tables().get(&table.id).is_some_and(|own| own == table)
+    });
+    if keeps_tables {
+        source.catalog = reduced;
+    }
     let node = shared.cluster.nodes().into_iter().find(|node| node.is_local).map(|node| node.node);
     let schema = shared.temporary_schemas.register(node);
     let target = RestoreTarget {
@@ -254,18 +262,34 @@ fn superuser_in(database: DatabaseId) -> Identity {
     Identity { database, ..Identity::of(BOOTSTRAP_ROLE) }
 }
 
-/// Drops the temporary schemas of a backup and what depends on them, as the end of their sessions would.
+/// Drops the temporary schemas of a backup and what depends on them, as the end of their sessions would. A schema that
+/// cannot be dropped here is restored with empty tables, and the target treats it as that of an ended session.
 fn without_temporary_objects(mut catalog: Catalog, interrupt: &Interrupt) -> Result<Catalog> {
     for schema in catalog.schemas().clone().values().filter(|schema| schema.temporary.is_some()) {
-        let definitions = definitions_of(&catalog);
-        let identity = superuser_in(schema.database);
-        let binder = Binder::new(&definitions, &identity, "", interrupt);
-        let bound = ddl::drop_silently(&binder, &[ObjectId::Schema(schema.id)], "RESTORE")?;
-        for command in bound.steps.iter().filter_map(DdlStep::command) {
-            catalog = catalog.apply(command)?;
+        match without_schema(&catalog, schema, interrupt) {
+            Ok(next) => catalog = next,
+            Err(error) => {
+                interrupt.check()?;
+                tracing::info!(%error, schema = %schema.name, "keeping a temporary schema of the backup");
+            }
         }
     }
     Ok(catalog)
+}
+
+/// Drops a schema from the catalog of a backup. Fails if that would rewrite a table, because the backup and the log
+/// identify its rows by their old key.
+fn without_schema(catalog: &Catalog, schema: &Schema, interrupt: &Interrupt) -> Result<Catalog> {
+    let definitions = definitions_of(catalog);
+    let identity = superuser_in(schema.database);
+    let binder = Binder::new(&definitions, &identity, "", interrupt);
+    let bound = ddl::drop_silently(&binder, &[ObjectId::Schema(schema.id)], "RESTORE")?;
+    let mut next = catalog.clone();
+    for step in &bound.steps {
+        let command = DdlStep::command(step).ok_or_else(|| Error::unsupported("cannot rewrite a table of a backup"))?;
+        next = next.apply(command)?;
+    }
+    Ok(next)
 }
 
 /// Resolves `name` in the backup, where it may name another database, and `new_name` in the current database.

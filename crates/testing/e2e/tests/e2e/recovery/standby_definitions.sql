@@ -9,8 +9,11 @@ CREATE TABLE notes (note text, tags text[], n int);
 INSERT INTO customers (name, rank) SELECT 'Name ' || g, g % 7 FROM generate_series(1, 60) g;
 INSERT INTO events SELECT g % 50, g, 'body ' || g FROM generate_series(1, 200) g;
 INSERT INTO notes SELECT 'note ' || g, ARRAY['t' || g % 3], g FROM generate_series(1, 40) g;
+CREATE TYPE pg_temp.letter AS ENUM ('a'); CREATE TEMP TABLE drafts (id serial PRIMARY KEY);
+CREATE TABLE letters (id int PRIMARY KEY, letter pg_temp.letter); INSERT INTO letters VALUES (1, 'a');
 
 -- Objects without rows
+DROP TABLE letters, drafts; DROP TYPE pg_temp.letter;
 CREATE SCHEMA shop AUTHORIZATION ann;
 CREATE ROLE staff; GRANT staff TO ann; ALTER ROLE ann PASSWORD 'second'; ALTER ROLE ann SET work_mem = '8MB';
 CREATE EXTENSION citext; CREATE EXTENSION pg_trgm; CREATE EXTENSION vector;

@@ -125,6 +125,36 @@ fn restores_all_objects_into_a_cluster_and_back_into_one_site() {
 }
 
 #[test]
+fn restores_tables_that_depend_on_temporary_objects() {
+    let original = Atoll::start();
+    let vault = Vault::new();
+    let client = &mut connect(&original);
+    vault.start_log(client);
+    run(client, "CREATE TEMP TABLE child (k int PRIMARY KEY, p int) WITH (fragments = 2)");
+    run(client, "CREATE TEMP TABLE parent (k int PRIMARY KEY) WITH (fragments = 2)");
+    run(client, "ALTER TABLE child SET (colocate_with = 'parent', colocate_on = 'p')");
+    run(client, "DISCARD TEMP");
+
+    // Dropping the type would replace the key.
+    run(client, "CREATE TYPE pg_temp.letter AS ENUM ('a', 'b')");
+    run(client, "CREATE TABLE keyed (k int, l pg_temp.letter, v int, PRIMARY KEY (k, l))");
+    run(client, "INSERT INTO keyed VALUES (1, 'a', 0), (2, 'a', 0), (3, 'b', 0)");
+    run(client, "BACKUP TO vault");
+    run(client, "UPDATE keyed SET v = 1 WHERE k = 1");
+    run(client, "RESTORE TABLE keyed AS restored FROM vault AS OF 'latest'");
+    assert_eq!(rows(client, "SELECT k, v FROM restored ORDER BY k"), ["1,1", "2,0", "3,0"]);
+
+    // Now the type cannot be dropped at all.
+    run(client, "CREATE TABLE hashed (k int, l pg_temp.letter) PARTITION BY HASH (l) WITH (fragments = 2)");
+    run(client, "INSERT INTO hashed VALUES (1, 'a')");
+    run(client, "BACKUP TO vault");
+    let target = Atoll::start();
+    let client = &mut connect(&target);
+    run(client, &format!("RESTORE FROM {}", vault.url));
+    assert_eq!(rows(client, "SELECT k, l FROM hashed"), ["1,a"]);
+}
+
+#[test]
 fn restores_into_other_engines_with_blobs() {
     let original = Atoll::start();
     let target = Atoll::start();
