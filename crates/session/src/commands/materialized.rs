@@ -75,6 +75,8 @@ async fn create_and_populate(
     privileges::check_steps(&provisional.steps, &cx.catalog(), cx.identity())?;
     let rows = if query.with_data { QueryResult::compute(plan, run, parameters).await? } else { QueryResult::empty() };
     let mut bound = steps::bind_with(cx, text, &define).await?;
+    // The name of the schema may now stand for another one.
+    let name = cx.with_binder(|binder| binder.new_relation_name(&create.name, create.if_not_exists))?;
     super::large_load::choose_layout(&mut bound, rows.stored_bytes(), &cx.catalog());
     // With IF NOT EXISTS, the table may be one that another transaction has just created.
     let is_skipped = bound.steps.is_empty();
@@ -106,6 +108,12 @@ fn warn_of_object_names(cx: &StatementContext, table: &RelationName, columns: &[
 /// Executes REFRESH MATERIALIZED VIEW. Readers see the old rows until it commits. The view is locked only while the
 /// new rows are written.
 pub(crate) async fn refresh(cx: &StatementContext, name: &QualifiedName, with_data: bool) -> Result<Execution> {
+    while !try_refresh(cx, name, with_data).await? {}
+    Ok(Execution::Done { tag: "REFRESH MATERIALIZED VIEW", rows: None })
+}
+
+/// Returns false if the view has lost its name before it was locked. The name must then be resolved again.
+async fn try_refresh(cx: &StatementContext, name: &QualifiedName, with_data: bool) -> Result<bool> {
     let name = cx.with_binder(|binder| binder.relation_name(name))?;
     let catalog = cx.catalog();
     let (Some(table), Some(view)) = (catalog.table(&name), catalog.materialized_view(&name)) else {
@@ -120,18 +128,22 @@ pub(crate) async fn refresh(cx: &StatementContext, name: &QualifiedName, with_da
     }
     let truncate = async {
         super::locks::lock_relations(cx, &[table.id]).await?;
-        cx.txn.apply(command).await
+        if cx.catalog().table(&name).is_none_or(|current| current.id != table.id) {
+            return Ok(false);
+        }
+        cx.txn.apply(command).await.map(|()| true)
     };
-    if with_data {
-        let (owner_cx, plan) = bind_view(cx, catalog.security().owner_of(table.id), view)?;
-        let plan = owner_cx.authorize(&plan)?;
-        let rows = view_rows(&owner_cx, plan).await?;
-        truncate.await?;
-        populate(&owner_cx, owner_cx.identity(), &name, output(&plan), rows).await?;
-    } else {
-        truncate.await?;
+    if !with_data {
+        return truncate.await;
     }
-    Ok(Execution::Done { tag: "REFRESH MATERIALIZED VIEW", rows: None })
+    let (owner_cx, plan) = bind_view(cx, catalog.security().owner_of(table.id), view)?;
+    let plan = owner_cx.authorize(&plan)?;
+    let rows = view_rows(&owner_cx, plan).await?;
+    if !truncate.await? {
+        return Ok(false);
+    }
+    populate(&owner_cx, owner_cx.identity(), &name, output(&plan), rows).await?;
+    Ok(true)
 }
 
 /// Binds a view's query, and returns it with the context in which it runs. That context has the role of the view's

@@ -81,6 +81,11 @@ fn related_ddl_waits(sessions: &mut Sessions) {
     sessions.check_waits_for("CREATE TABLE d ()", "CREATE TABLE d ()", "ROLLBACK", None);
     sessions.check_waits("CREATE VIEW w AS SELECT y FROM a", "ALTER TABLE a RENAME y TO z", None);
     assert_eq!(rows(&mut sessions.first, "SELECT count(y) FROM w"), ["0"]);
+    run(&mut sessions.first, "CREATE MATERIALIZED VIEW live AS SELECT 1; CREATE MATERIALIZED VIEW newer AS SELECT 2");
+    let swap = "ALTER MATERIALIZED VIEW live RENAME TO older; ALTER MATERIALIZED VIEW newer RENAME TO live";
+    sessions.check_waits(swap, "REFRESH MATERIALIZED VIEW live", None);
+    assert_eq!(rows(&mut sessions.second, "TABLE live"), ["2"]);
+    run(&mut sessions.second, "DROP MATERIALIZED VIEW live, older");
 }
 
 /// In these cases, PostgreSQL 15 leaves a dangling dependency or reports a violation of a catalog's index.
@@ -97,6 +102,10 @@ fn names_types_and_routines_are_locked(sessions: &mut Sessions) {
     sessions.check_waits("CREATE TABLE g (n int)", "CREATE TABLE IF NOT EXISTS g AS SELECT 1", None);
     assert_eq!(rows(&mut sessions.first, "SELECT count(*) FROM g"), ["0"]);
     sessions.check_waits("GRANT SELECT ON g TO bob", "DROP ROLE bob", Some("2BP01"));
+    let replace = "CREATE TABLE moved.t AS SELECT 1 AS n; ALTER SCHEMA moved RENAME TO away; CREATE SCHEMA moved";
+    run(&mut sessions.first, "CREATE SCHEMA moved");
+    sessions.check_waits(replace, "CREATE TABLE moved.t AS SELECT 2 AS n", None);
+    assert_eq!(rows(&mut sessions.second, "TABLE moved.t"), ["2"]);
     // A waiter does not keep the holder from locking the whole catalog.
     sessions.check_waits_for(
         "CREATE TABLE h ()",
