@@ -418,11 +418,13 @@ impl Planner<'_> {
         !self.is_shadow(name) && old.id == new.id && have_same_type(old, new)
     }
 
-    /// Returns the columns that an expression over `altered` reads, unless the statement has changed one of them.
+    /// Returns the columns that an expression over `altered` reads, unless the statement has changed one of them. The
+    /// backfill cannot read object IDs either, because it would take their numbers for their names.
     fn unchanged_inputs(&self, altered: &Table, is_read: impl Fn(&str) -> bool) -> Option<Vec<String>> {
         let visible = altered.columns.iter().chain(&self.table.columns).filter(|column| !column.hidden);
         let read = visible.filter(|column| is_read(&column.name));
-        read.map(|column| self.is_unchanged(altered, &column.name).then(|| column.name.clone())).collect()
+        let is_input = |column: &Column| self.is_unchanged(altered, &column.name) && !column.holds_object_ids();
+        read.map(|column| is_input(column).then(|| column.name.clone())).collect()
     }
 
     fn add_inputs(&mut self, names: Vec<String>) {

@@ -5,11 +5,13 @@ use crate::commands::{blocking, locks, phase, reindex};
 use crate::statement::StatementContext;
 use atoll_model::{
     Catalog, Cause, Error, ErrorKind, Footprint, Preparation, PreparationStep, PreparedPart, RelationId, RelationName,
-    Result, Table, TableChange, Volatility, probes,
+    Result, RoutineKind, Table, TableChange, TypeKind, Volatility, probes,
 };
 use atoll_ports::cluster::{Release, TableLock};
 use atoll_ports::task::delay_point;
+use atoll_query::system::functions;
 use atoll_query::{schema, uuids};
+use atoll_sql::catalog::functions_named;
 use futures::future::BoxFuture;
 use std::sync::Arc;
 
@@ -76,8 +78,8 @@ pub(super) fn can_delegate(cx: &StatementContext, table: &Arc<Table>, mut footpr
 }
 
 /// Returns true if an expression may have another result in a side transaction, because it calls a routine. That may
-/// read what the statement's transaction has written, or call a routine that it has replaced. The expression may also
-/// use a sequence that this transaction has created or restarted, or ask for the transaction's ID.
+/// read what the statement's transaction has written, or use a routine or a type that it has defined. The expression
+/// may also use a sequence that this transaction has created or restarted, or ask for the transaction's ID.
 pub(super) fn depends_on_own_changes(cx: &StatementContext, expression: &str) -> bool {
     if ["pg_current_xact_id", "txid_current"].iter().any(|name| mentions(expression, name)) {
         return true;
@@ -91,16 +93,69 @@ pub(super) fn depends_on_own_changes(cx: &StatementContext, expression: &str) ->
     if uses_sequences && own.sequences().changes_since(committed.sequences()).next().is_some() {
         return true;
     }
-    let has_replaced_routine = own.routines().changes_since(committed.routines()).any(|(_, old, _)| old.is_some());
+    if calls_system_function(expression) {
+        return true;
+    }
+    // A new routine can be an overload that existing calls prefer.
+    let has_changed_definition =
+        own.routines().changes_since(committed.routines()).next().is_some() || has_altered_type(&own, &committed);
     own.routines().values().any(|routine| {
-        (has_replaced_routine || routine.volatility != Volatility::Immutable)
-            && mentions(expression, routine.name.as_str())
+        // An expression need not show the casts that it uses.
+        (has_changed_definition || routine.volatility != Volatility::Immutable)
+            && (routine.kind == RoutineKind::Cast || mentions(expression, routine.name.as_str()))
     })
+}
+
+/// Like [`depends_on_own_changes`], for the user-defined types of the values that a statement's expressions read and
+/// produce. `result` is the catalog after the statement.
+pub(super) fn types_depend_on_own_changes(
+    cx: &StatementContext,
+    table: &Arc<Table>,
+    result: &Catalog,
+    expressions: &[String],
+) -> bool {
+    if expressions.is_empty() || !cx.txn.has_writes() {
+        return false;
+    }
+    let own = cx.txn.latest_catalog();
+    let columns = std::iter::once(table).chain(result.tables().get(&table.id)).flat_map(|version| &version.columns);
+    let column_types: Vec<RelationId> = columns.filter_map(|column| column.declared?.ty.object()).collect();
+    // A row type changes with its table.
+    if column_types.iter().any(|id| !own.types().contains_key(id)) {
+        return true;
+    }
+    let is_named = |name: &str| expressions.iter().any(|expression| mentions(expression, name));
+    if column_types.is_empty() && !own.types().values().any(|ty| is_named(ty.name.as_str())) {
+        return false;
+    }
+    has_altered_type(&own, &cx.shared.cluster.catalog())
+        || own.types().values().any(|ty| match &ty.kind {
+            TypeKind::Domain(domain) => domain.checks.iter().any(|check| depends_on_own_changes(cx, &check.expression)),
+            _ => false,
+        })
+}
+
+fn has_altered_type(own: &Catalog, committed: &Catalog) -> bool {
+    own.types().changes_since(committed.types()).any(|(_, old, _)| old.is_some())
+}
+
+/// Returns true if an expression calls a built-in function that may read tables or the catalog.
+fn calls_system_function(expression: &str) -> bool {
+    let calls = expression.split_inclusive('(').filter_map(|piece| piece.strip_suffix('('));
+    calls
+        .filter_map(|before| before.trim_end().rsplit(|character| !is_in_word(character)).next())
+        .filter(|name| !matches!(*name, "nextval" | "currval" | "setval" | "uuidv7" | "current_setting" | "age"))
+        .flat_map(functions_named)
+        .copied()
+        .any(functions::exists)
+}
+
+fn is_in_word(character: char) -> bool {
+    character.is_alphanumeric() || character == '_'
 }
 
 /// Returns false if an expression certainly does not contain a name.
 pub(super) fn mentions(expression: &str, name: &str) -> bool {
-    let is_in_word = |character: char| character.is_alphanumeric() || character == '_';
     if name.chars().all(is_in_word) {
         expression.split(|character| !is_in_word(character)).any(|word| word == name)
     } else {

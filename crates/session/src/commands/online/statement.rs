@@ -117,9 +117,10 @@ impl Change<'_> {
     async fn should_prepare(&self, cx: &StatementContext, table: &Arc<Table>) -> bool {
         let planned = steps::with_exact_binder(cx, self.text, |binder| self.plan(binder));
         let Ok((bound, Some(Plan { tasks, result, .. }))) = planned else { return false };
-        let mut expressions = tasks.iter().flat_map(Task::expressions).collect::<Vec<_>>().into_iter();
+        let expressions: Vec<String> = tasks.iter().flat_map(Task::expressions).collect();
         if tasks.is_empty()
-            || expressions.any(|expression| preparation::depends_on_own_changes(cx, &expression))
+            || expressions.iter().any(|expression| preparation::depends_on_own_changes(cx, expression))
+            || preparation::types_depend_on_own_changes(cx, table, &result, &expressions)
             || !preparation::can_delegate(cx, table, locks::footprint_of(&cx.catalog(), result, &bound.steps))
         {
             return false;

@@ -384,6 +384,35 @@ fn blocking_statement_warns_first_or_fails() {
     run(&mut client, "BEGIN; CREATE TABLE own AS TABLE t; CREATE INDEX ON own (n); COMMIT");
 }
 
+/// Side transactions would compute other values for each of these conversions.
+#[test]
+fn conversions_see_the_changes_of_their_block() {
+    let atoll = Atoll::start();
+    let mut client = connect(&atoll);
+    run(&mut client, "SET atoll.online_ddl_threshold = 0; CREATE TABLE m (n int); CREATE TYPE e AS ENUM ('x')");
+    run(&mut client, "CREATE FUNCTION f(bigint) RETURNS int IMMUTABLE RETURN 1");
+    run(&mut client, "CREATE FUNCTION is_listed(v int) RETURNS bool STABLE RETURN v IN (TABLE m)");
+    run(&mut client, "CREATE DOMAIN listed AS int CHECK (is_listed(VALUE))");
+    let overload = "CREATE FUNCTION f(int) RETURNS int IMMUTABLE RETURN 2";
+    let mut check = |value: &str, change: &str, conversion: &str, expected: &str| {
+        run(&mut client, &format!("DROP TABLE IF EXISTS t; CREATE TABLE t AS SELECT {value} AS v"));
+        run(&mut client, &format!("BEGIN; {change}; ALTER TABLE t ALTER v TYPE {conversion}"));
+        assert_eq!(rows(&mut client, "TABLE t"), [expected], "{conversion}");
+        run(&mut client, "ROLLBACK");
+    };
+    check("'m'::regclass", "SELECT 1", "text", "m");
+    check("'x'::e", "ALTER TYPE e RENAME VALUE 'x' TO 'y'", "text", "y");
+    check("ROW(1)::m", "ALTER TABLE m RENAME n TO k", "jsonb USING to_jsonb(v)", r#"{"k": 1}"#);
+    check("lo_from_bytea(0, 'a')", "SELECT lo_put(v, 0, 'b') FROM t", "bytea USING lo_get(v)", r"\x62");
+    check("1", overload, "int USING f(v)", "2");
+    check("1", "INSERT INTO m VALUES (1)", "listed", "1");
+    // This comes last, because a user-defined cast affects every expression.
+    run(&mut client, "CREATE FUNCTION to_e(v int) RETURNS e STABLE RETURN (SELECT 'x'::e FROM m WHERE n = v)");
+    run(&mut client, "CREATE CAST (int AS e) WITH FUNCTION to_e(int) AS ASSIGNMENT");
+    run(&mut client, "INSERT INTO m VALUES (1); ALTER TABLE t ALTER v TYPE e");
+    assert_eq!(rows(&mut client, "TABLE t"), ["x"]);
+}
+
 #[test]
 fn preparation_needs_the_privileges_of_the_statement() {
     let atoll = Atoll::start();
