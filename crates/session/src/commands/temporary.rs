@@ -221,6 +221,13 @@ pub(crate) async fn before_commit(cx: &StatementContext) -> Result<()> {
     let exists = |id: &RelationId| catalog.tables().contains_key(id) || committed.tables().contains_key(id);
     schema.on_commit.lock().retain(|(id, _)| exists(id));
     let mut actions = schema.on_commit.lock().clone();
+    if !actions.is_empty() && cx.txn.has_writes() {
+        // The actions would remove the rows that violate a deferred constraint.
+        let checked = cx.txn.set_constraints(None, false).await;
+        checked.map_err(|error| row::redact_violation(error, &*cx.txn, cx.identity(), &[]))?;
+        // They may empty a referenced table first.
+        cx.txn.set_constraints(None, true).await?;
+    }
     let mut dropped = vec![];
     while let Some((id, action)) = actions.pop() {
         let Some(name) = catalog.relation_name(id) else { continue };

@@ -124,6 +124,10 @@ fn temporary_tables_are_transactional(Sessions { first, second, .. }: &mut Sessi
     run(first, "BEGIN READ ONLY; INSERT INTO t (n) VALUES (2); UPDATE t SET n = 3 WHERE id = 11; COMMIT");
     assert_eq!(expect_sql_error(first, "SET TRANSACTION READ ONLY; INSERT INTO kept VALUES (1)").0, "25006");
     assert_eq!(expect_sql_error(first, "TRUNCATE t; INSERT INTO kept VALUES (1), (1)").0, "23505");
+    for action in ["DROP", "DELETE ROWS"] {
+        let create = format!("CREATE TEMP TABLE brief (n int UNIQUE INITIALLY DEFERRED) ON COMMIT {action}");
+        assert_eq!(expect_sql_error(first, &format!("{create}; INSERT INTO brief VALUES (1), (1)")).0, "23505");
+    }
     run(first, "INSERT INTO kept SELECT n FROM t; INSERT INTO t (n) VALUES (4)");
 
     // Other sessions must respect this dependency.
