@@ -102,6 +102,14 @@ fn check_components(catalog: &Catalog, previous: &Catalog, id: RelationId) -> Re
     if let Some(missing) = added.find(|part| name_of(catalog, *part).is_none()) {
         return Err(undefined(missing));
     }
+    // A restored table has the ID of its staging table, which lacks the declared types.
+    let was_staging = |table: &Table| {
+        let schema = table.name.schema();
+        previous.schemas.is_temporary(schema) && !catalog.schemas.contains_key(&schema)
+    };
+    if previous.tables.get(&id).is_some_and(|table| was_staging(table)) {
+        return Ok(());
+    }
     // The stored text of a row cannot hold object IDs.
     if new.starts_with(&old) && !new[old.len()..].iter().any(TypeRef::holds_object_ids) {
         return Ok(());

@@ -20,7 +20,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 impl RestorePlan {
-    /// Plans to restore objects of `source`, which must have no temporary schemas.
+    /// Plans to restore objects of `source`. Its temporary schemas, if any, are restored as abandoned ones.
     ///
     /// # Errors
     /// - `NotInPrerequisiteState` if the target must be empty and is not.
