@@ -32,6 +32,8 @@ use crate::units::Span;
 const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The time for each other job after the faults, and for each job of the setup.
 const JOB_TIMEOUT: Duration = Duration::from_secs(120);
+/// The time for an operator's check, which may move all data. With lowered thresholds, each KiB takes a round trip.
+const OPERATOR_TIMEOUT: Duration = Duration::from_secs(600);
 /// The longest time for which the scenario does not notice that a process has ended or that the roster has changed.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The time during which steps begin after the recovery.
@@ -223,9 +225,10 @@ impl Run {
         self.conclude()?;
         let (operators, applications): (Vec<_>, Vec<_>) =
             self.scenario.workloads.iter().cloned().partition(|named| named.role == Role::Operator);
-        for job in operators.into_iter().map(Job::Check).chain([Job::CheckSettled]) {
-            self.complete_on_all_nodes(&job, JOB_TIMEOUT)?;
+        for job in operators.into_iter().map(Job::Check) {
+            self.complete_on_all_nodes(&job, OPERATOR_TIMEOUT)?;
         }
+        self.complete_on_all_nodes(&Job::CheckSettled, JOB_TIMEOUT)?;
         // These checks are expensive, and the last one compares all replicas anyway.
         let mut nodes = self.roster.staying();
         while nodes.len() > CHECKING_NODES {
