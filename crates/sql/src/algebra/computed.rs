@@ -3,7 +3,6 @@
 //! Invariant: these expressions are immutable, and read the table's column `n` as `ColumnId(n)`.
 
 use super::Expr;
-use super::leakproof::is_leakproof;
 use crate::functions::index_terms::TermKind;
 use crate::syntax::tree::Name;
 use atoll_model::Error;
@@ -63,12 +62,6 @@ pub struct ComputedIndex {
 }
 
 impl ComputedIndex {
-    /// Returns false if the keys and the predicate can be computed for any row.
-    pub fn may_fail(&self) -> bool {
-        let mut expressions = self.keys.iter().map(|key| &key.expr).chain(&self.predicate);
-        self.terms_number().is_some() || !expressions.all(is_leakproof)
-    }
-
     /// Returns the number of the computed value that has the terms, if a scan can search them.
     pub fn terms_number(&self) -> Option<usize> {
         self.keys.iter().find_map(|key| if let KeySearch::Terms(number) = key.search { Some(number) } else { None })

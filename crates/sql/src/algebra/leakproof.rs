@@ -3,12 +3,20 @@
 //!
 //! Invariant: an operation that is not known to be safe counts as leaking.
 
-use super::{Conversion, Expr, ExprKind, Relation, Subquery, SubqueryKind};
+use super::{ComputedIndex, Conversion, Expr, ExprKind, Relation, Subquery, SubqueryKind};
 use crate::stack;
 
 /// Returns true if an expression passes the values of columns only to operations that cannot reveal them.
 pub(crate) fn is_leakproof(expr: &Expr) -> bool {
     is_leakproof_with(expr, |subquery| !subquery.correlated)
+}
+
+impl ComputedIndex {
+    /// Returns false if the keys and the predicate can be computed for any row.
+    pub fn may_fail(&self) -> bool {
+        let mut expressions = self.keys.iter().map(|key| &key.expr).chain(&self.predicate);
+        self.terms_number().is_some() || !expressions.all(is_leakproof)
+    }
 }
 
 fn is_leakproof_with(expr: &Expr, is_safe_subquery: fn(&Subquery) -> bool) -> bool {

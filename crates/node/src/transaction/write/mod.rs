@@ -310,7 +310,7 @@ impl Writer<'_> {
         placed: Vec<PlacedChange>,
         mut checks: Option<&mut PendingChecks<'_>>,
     ) -> Result<()> {
-        unread_values::check_stay_in_place(table, &placed);
+        Self::check_stay_in_place(table, &placed);
         let target_changes = target_writes(&self.placement.catalog, table, &placed)?;
         let captured = self.capture.encode(table, audience, &placed)?;
         let mut entry_changes = self.entry_changes(table, definitions, &placed)?;

@@ -60,19 +60,19 @@ impl Writer<'_> {
         }
         Ok(())
     }
-}
 
-/// Checks that changes which are about to be stored write no unread value to a replica that lacks it.
-pub(super) fn check_stay_in_place(table: &Table, placed: &[PlacedChange]) {
-    let stays = |own: &PlacedChange| match &own.change {
-        RowChange::Update { old, new } if new.iter().any(Value::is_unread) => {
-            own.from == own.to
-                && table.key_of(old) == table.key_of(new)
-                && table.target_fragments().is_empty()
-                && own.to.is_none_or(|position| table.fragments[position].joining.is_empty())
-        }
-        RowChange::Insert(new) => !new.iter().any(Value::is_unread),
-        RowChange::Update { .. } | RowChange::Delete(_) => true,
-    };
-    costly_invariant!(placed.iter().all(stays), "an unread value is written only where it is already stored");
+    /// Checks that changes which are about to be stored write no unread value to a replica that lacks it.
+    pub(super) fn check_stay_in_place(table: &Table, placed: &[PlacedChange]) {
+        let stays = |own: &PlacedChange| match &own.change {
+            RowChange::Update { old, new } if new.iter().any(Value::is_unread) => {
+                own.from == own.to
+                    && table.key_of(old) == table.key_of(new)
+                    && table.target_fragments().is_empty()
+                    && own.to.is_none_or(|position| table.fragments[position].joining.is_empty())
+            }
+            RowChange::Insert(new) => !new.iter().any(Value::is_unread),
+            RowChange::Update { .. } | RowChange::Delete(_) => true,
+        };
+        costly_invariant!(placed.iter().all(stays), "an unread value is written only where it is already stored");
+    }
 }
