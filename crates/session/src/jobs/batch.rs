@@ -7,6 +7,7 @@
 use super::events::Events;
 use super::internal::finish_transaction;
 use super::program::Program;
+use crate::services::consumers;
 use crate::session::SqlSession;
 use crate::shared::EngineShared;
 use atoll_model::{Catalog, Consumer, Error, ErrorKind, Result, Row, Table, Value, clock};
@@ -60,6 +61,9 @@ impl Batch<'_> {
             let dead_lettered = match (finish_transaction(session, result).await, chunk) {
                 (Ok(()), _) => 0,
                 (Err(error), [event]) if is_event_error(&error) => {
+                    if is_syntax_error(&error) {
+                        Box::pin(self.check_syntax()).await?;
+                    }
                     let mut session = self.session()?;
                     let result = queue.dead_letter(self, &mut session, event, &error).await;
                     finish_transaction(session, result).await.map(|()| 1)?
@@ -84,6 +88,17 @@ impl Batch<'_> {
     ) -> Result<()> {
         let events = queue.dequeue(self, session, events).await?;
         self.program.run(session, self.consumer, &events).await
+    }
+
+    /// Fails if the statements have a syntax error even without an event. DDL can cause that, for example by changing
+    /// the columns that `*` stands for. The consumer must then pause instead of rejecting all events.
+    async fn check_syntax(&self) -> Result<()> {
+        let mut session = self.session()?;
+        let result = consumers::check(&session.begin_statement().await?, &self.consumer.definition).await;
+        match finish_transaction(session, result).await {
+            Err(error) if is_syntax_error(&error) || !is_event_error(&error) => Err(error),
+            _ => Ok(()),
+        }
     }
 
     fn record_metrics(&self, events: usize, rejected: usize) {
@@ -129,6 +144,12 @@ impl Batch<'_> {
 fn is_event_error(error: &Error) -> bool {
     // Cardinality violation, data exception, integrity violation, triggered data change, check option, program limit.
     ["21", "22", "23", "27", "44", "54", "P0"].iter().any(|class| error.kind().sqlstate().starts_with(class))
+        || is_syntax_error(error)
+}
+
+/// Returns true for the errors of invalid SQL text, which types such as `tsquery` and `ltree` also use for their input.
+fn is_syntax_error(error: &Error) -> bool {
+    matches!(error.kind(), ErrorKind::Syntax | ErrorKind::InvalidName | ErrorKind::NameTooLong)
 }
 
 /// Returns true if the statement may succeed with fewer events.

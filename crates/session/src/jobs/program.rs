@@ -68,6 +68,10 @@ impl Program {
                 let context = Box::new(session.begin_statement().await?.run_context());
                 Box::pin(atoll_query::row::fire_deferred_triggers(&context, true)).await?;
             }
+            // Each event starts with the same settings, whether or not it shares its transaction.
+            if cx.view.session.has_pending_settings() {
+                cx.view.session.pending_settings.lock().clear();
+            }
             if has_deferred_keys {
                 let checked = check_deferred_keys(&*cx.txn).await;
                 checked.map_err(|error| atoll_query::row::redact_violation(error, &*cx.txn, cx.identity(), &[]))?;

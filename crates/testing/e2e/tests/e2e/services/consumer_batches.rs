@@ -128,6 +128,19 @@ fn unbatchable_statements_run_once_per_event() {
             statements: "INSERT INTO positive SELECT k, v FROM ev",
             ..DEFAULT_CASE
         },
+        // Nor must an event whose text causes a syntax error.
+        Case {
+            statements: "INSERT INTO u SELECT k, numnode(to_tsquery(replace(op, 'ref', 'a b &'))) FROM ev LIMIT 1",
+            ..DEFAULT_CASE
+        },
+        // A local setting must not reach later events.
+        Case {
+            setup_sql: "CREATE OR REPLACE FUNCTION swap(k int) RETURNS int LANGUAGE plpgsql AS \
+                        $$ DECLARE earlier text := current_setting('app.k', true); \
+                        BEGIN PERFORM set_config('app.k', k::text, true); RETURN nullif(earlier, '')::int; END $$",
+            statements: "INSERT INTO u SELECT k, swap(k) FROM ev",
+            ..DEFAULT_CASE
+        },
     ];
     assert_consumers_match_per_event_results(&cases, "f");
 }
