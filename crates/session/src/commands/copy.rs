@@ -30,18 +30,11 @@ pub(crate) async fn run(
     let table_query;
     let (plan, parameters) = match relation {
         CopyRelation::Table { name, columns } => {
-            let has_list = !columns.is_empty();
-            let columns = &super::computed::copied_columns(cx, name, columns)?;
             if *from {
-                let source = is_file.then(|| copy_files::source(cx, file, has_list));
+                let source = is_file.then(|| copy_files::source(cx, file, !columns.is_empty()));
                 return copy_from(cx, name, columns, options, source, statement).await;
             }
-            let select: Dml = {
-                let targets =
-                    columns.iter().map(|name| build::column(name)).chain(columns.is_empty().then(build::star));
-                build::select(targets, build::table(name.clone()), None).into()
-            };
-            table_query = locked_plan(cx, &select).await?;
+            table_query = locked_plan(cx, name, columns, select_statement).await?.0;
             (cx.authorize(&table_query)?, Vec::new())
         }
         CopyRelation::Query(_) => query.ok_or_else(|| Error::internal("the query of COPY has not been bound"))?,
@@ -78,10 +71,23 @@ fn check_width(format: CopyFormat, columns: &[ResultColumn]) -> Result<()> {
     Ok(())
 }
 
-/// Binds a statement, and locks its table for reading.
-async fn locked_plan(cx: &StatementContext, statement: &Dml) -> Result<Arc<RowPlan>> {
+fn select_statement(table: QualifiedName, columns: &[Name]) -> Dml {
+    let targets = columns.iter().map(|name| build::column(name)).chain(columns.is_empty().then(build::star));
+    build::select(targets, build::table(table), None).into()
+}
+
+/// Binds the statement that a COPY stands for, and locks its table for reading. Also returns its column list.
+async fn locked_plan(
+    cx: &StatementContext,
+    name: &QualifiedName,
+    listed: &[Name],
+    statement_of: fn(QualifiedName, &[Name]) -> Dml,
+) -> Result<(Arc<RowPlan>, Vec<Name>)> {
     loop {
-        let plan = cx.bind(statement, BindOptions::default()).map_err(Error::without_position)?;
+        // After a wait, the table may have other columns.
+        let columns = super::computed::copied_columns(cx, name, listed)?;
+        let statement = statement_of(name.clone(), &columns);
+        let plan = cx.bind(&statement, BindOptions::default()).map_err(Error::without_position)?;
         // A role without privileges must not take the lock.
         cx.authorize(&plan)?;
         if let Some(table) = plan.table_without_versions(&*cx.txn) {
@@ -89,7 +95,7 @@ async fn locked_plan(cx: &StatementContext, statement: &Dml) -> Result<Arc<RowPl
             continue;
         }
         if !plan.lock_for_reading(&*cx.txn).await? {
-            return Ok(plan);
+            return Ok((plan, columns));
         }
         cx.txn.begin_statement().await?;
     }
@@ -98,16 +104,16 @@ async fn locked_plan(cx: &StatementContext, statement: &Dml) -> Result<Arc<RowPl
 async fn copy_from(
     cx: &StatementContext,
     name: &QualifiedName,
-    names: &[Name],
+    listed: &[Name],
     options: CopyOptions,
     source: Option<CopySource>,
     statement: &CopyStatement,
 ) -> Result<Execution> {
-    let plan = locked_plan(cx, &row::insert_statement(name.clone(), names)).await?;
+    let (plan, names) = locked_plan(cx, name, listed, row::insert_statement).await?;
     let plan = cx.authorize(&plan)?;
     super::triggers::check_copy_target(&plan)?;
     let table = plan.targets.first().ok_or_else(|| Error::internal("COPY FROM has no target table"))?;
-    let positions = match names {
+    let positions = match names.as_slice() {
         [] => datums::visible_positions(table),
         _ => names.iter().filter_map(|name| table.position_of(name)).collect(),
     };

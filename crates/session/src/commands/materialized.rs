@@ -112,7 +112,7 @@ pub(crate) async fn refresh(cx: &StatementContext, name: &QualifiedName, with_da
     Ok(Execution::Done { tag: "REFRESH MATERIALIZED VIEW", rows: None })
 }
 
-/// Returns false if the view has lost its name before it was locked. The name must then be resolved again.
+/// Returns false if the view has got another name or owner before it was locked. The refresh must then start again.
 async fn try_refresh(cx: &StatementContext, name: &QualifiedName, with_data: bool) -> Result<bool> {
     let name = cx.with_binder(|binder| binder.relation_name(name))?;
     let catalog = cx.catalog();
@@ -126,9 +126,12 @@ async fn try_refresh(cx: &StatementContext, name: &QualifiedName, with_data: boo
     for version in [&catalog, cx.authorization().current()] {
         privileges::check_steps(&[DdlStep::Apply(command.clone())], version, cx.identity())?;
     }
+    let owner = catalog.security().owner_of(table.id);
     let truncate = async {
         super::locks::lock_relations(cx, &[table.id]).await?;
-        if cx.catalog().table(&name).is_none_or(|current| current.id != table.id) {
+        let locked = cx.catalog();
+        let is_same_view = locked.table(&name).is_some_and(|current| current.id == table.id);
+        if !is_same_view || locked.security().owner_of(table.id) != owner {
             return Ok(false);
         }
         cx.txn.apply(command).await.map(|()| true)
@@ -136,7 +139,7 @@ async fn try_refresh(cx: &StatementContext, name: &QualifiedName, with_data: boo
     if !with_data {
         return truncate.await;
     }
-    let (owner_cx, plan) = bind_view(cx, catalog.security().owner_of(table.id), view)?;
+    let (owner_cx, plan) = bind_view(cx, owner, view)?;
     let plan = owner_cx.authorize(&plan)?;
     let rows = view_rows(&owner_cx, plan).await?;
     if !truncate.await? {

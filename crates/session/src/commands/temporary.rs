@@ -23,7 +23,8 @@ use std::time::Duration;
 /// The clauses that take effect once a relation has been created.
 #[derive(Default)]
 pub(super) struct Clauses {
-    unlogged: Option<RelationName>,
+    /// The name as it was written, because its schema can be renamed while the statement waits.
+    unlogged: Option<QualifiedName>,
     on_commit: Option<(RelationName, OnCommit)>,
 }
 
@@ -34,7 +35,12 @@ impl Clauses {
         {
             schema.on_commit.lock().push((table.id, action));
         }
-        let Some(table) = self.unlogged else { return Ok(()) };
+        let Some(name) = self.unlogged else { return Ok(()) };
+        let table = cx.with_binder(|binder| binder.creation_name(&name))?;
+        // With IF NOT EXISTS, the relation may be one that another transaction has just created.
+        if cx.shared.cluster.catalog().names().get(&table) == cx.catalog().names().get(&table) {
+            return Ok(());
+        }
         cx.txn.apply(CatalogCommand::Namespace(NamespaceCommand::SetUnlogged { table, unlogged: true })).await
     }
 }
@@ -124,7 +130,10 @@ async fn place(cx: &mut StatementContext, name: &mut QualifiedName, persistence:
     let persistence = std::mem::replace(persistence, Persistence::Permanent);
     match (is_temporary(cx, name, persistence), persistence) {
         (false, Persistence::Permanent) => Ok(Clauses::default()),
-        (false, Persistence::Unlogged) => Ok(Clauses { unlogged: unused_name(cx, name)?, on_commit: None }),
+        (false, Persistence::Unlogged) => {
+            let is_unused = unused_name(cx, name)?.is_some();
+            Ok(Clauses { unlogged: is_unused.then(|| name.clone()), on_commit: None })
+        }
         (false, Persistence::Temporary) => {
             unused_name(cx, name)?;
             Err(invalid("cannot create temporary relation in non-temporary schema"))

@@ -30,13 +30,18 @@ impl Sessions {
 
     fn check_waits_for(&mut self, held: &str, waiting: &str, end: &str, sqlstate: Option<&str>) {
         println!("{held}; {waiting}");
+        self.run_blocked(held, end, |second| match sqlstate {
+            Some(sqlstate) => assert_eq!(expect_sql_error(second, waiting).0, sqlstate),
+            None => run(second, waiting),
+        });
+    }
+
+    /// Calls `waiting` with the second session, which must wait until `end` has ended the transaction of `held`.
+    fn run_blocked(&mut self, held: &str, end: &str, waiting: impl FnOnce(&mut Client) + Send) {
         let Sessions { first, second, observer } = self;
         run(first, &format!("BEGIN; {held}"));
         thread::scope(|scope| {
-            scope.spawn(|| match sqlstate {
-                Some(sqlstate) => assert_eq!(expect_sql_error(second, waiting).0, sqlstate),
-                None => run(second, waiting),
-            });
+            scope.spawn(|| waiting(second));
             await_query_result(observer, "SELECT count(*) > 0 FROM pg_locks WHERE NOT granted", &["t"]);
             run(first, end);
         });
@@ -86,6 +91,15 @@ fn related_ddl_waits(sessions: &mut Sessions) {
     sessions.check_waits(swap, "REFRESH MATERIALIZED VIEW live", None);
     assert_eq!(rows(&mut sessions.second, "TABLE live"), ["2"]);
     run(&mut sessions.second, "DROP MATERIALIZED VIEW live, older");
+    run(&mut sessions.first, "CREATE MATERIALIZED VIEW who AS SELECT current_user::text");
+    sessions.check_waits("ALTER MATERIALIZED VIEW who OWNER TO ann", "REFRESH MATERIALIZED VIEW who", None);
+    assert_eq!(rows(&mut sessions.second, "TABLE who"), ["ann"]);
+    run(&mut sessions.second, "DROP MATERIALIZED VIEW who");
+    run(&mut sessions.first, "CREATE TABLE copied (x int, g int GENERATED ALWAYS AS (x) STORED)");
+    run(&mut sessions.first, "INSERT INTO copied VALUES (1)");
+    sessions.run_blocked("LOCK copied; ALTER TABLE copied ADD y int DEFAULT 7", "COMMIT", |second| {
+        assert_eq!(second.copy_out("COPY copied TO STDOUT").expect("COPY succeeds"), b"1\t7\n");
+    });
 }
 
 /// In these cases, PostgreSQL 15 leaves a dangling dependency or reports a violation of a catalog's index.
@@ -101,10 +115,14 @@ fn names_types_and_routines_are_locked(sessions: &mut Sessions) {
     sessions.check_waits("CREATE TABLE f ()", "CREATE SEQUENCE f", Some("42P07"));
     sessions.check_waits("CREATE TABLE g (n int)", "CREATE TABLE IF NOT EXISTS g AS SELECT 1", None);
     assert_eq!(rows(&mut sessions.first, "SELECT count(*) FROM g"), ["0"]);
+    sessions.check_waits("CREATE TABLE logged ()", "CREATE UNLOGGED TABLE IF NOT EXISTS logged ()", None);
+    assert_eq!(rows(&mut sessions.second, "SELECT relpersistence FROM pg_class WHERE relname = 'logged'"), ["p"]);
     sessions.check_waits("GRANT SELECT ON g TO bob", "DROP ROLE bob", Some("2BP01"));
     let replace = "CREATE TABLE moved.t AS SELECT 1 AS n; ALTER SCHEMA moved RENAME TO away; CREATE SCHEMA moved";
     run(&mut sessions.first, "CREATE SCHEMA moved");
-    sessions.check_waits(replace, "CREATE TABLE moved.t AS SELECT 2 AS n", None);
+    sessions.check_waits(replace, "CREATE UNLOGGED TABLE moved.t AS SELECT 2 AS n", None);
+    let persistence = "SELECT relpersistence FROM pg_class WHERE oid = 'moved.t'::regclass";
+    assert_eq!(rows(&mut sessions.second, persistence), ["u"]);
     assert_eq!(rows(&mut sessions.second, "TABLE moved.t"), ["2"]);
     // A waiter does not keep the holder from locking the whole catalog.
     sessions.check_waits_for(
