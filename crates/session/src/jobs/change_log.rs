@@ -133,11 +133,19 @@ impl Round<'_> {
     async fn end_log(&mut self, demotion: &Demotion<'_>) -> Result<()> {
         let Some(last) = demotion.prepare(self.status).await? else { return Ok(()) };
         let store = self.open().await?;
-        while self.status.archived.stamp < last {
-            self.archiver.hurry_to(last);
-            self.archive(&store).await?;
-        }
+        self.archive_through(&store, last).await?;
+        // A segment has the furthest position of each sequence in its span. Only the next one shows a lower `setval`.
+        let end = self.status.archived.stamp;
+        self.archive_through(&store, Stamp { time: end.time + 1, ..end }).await?;
         demotion.finish(&store, self.status).await
+    }
+
+    async fn archive_through(&mut self, store: &RepositoryStore, stamp: Stamp) -> Result<()> {
+        while self.status.archived.stamp < stamp {
+            self.archiver.hurry_to(stamp);
+            self.archive(store).await?;
+        }
+        Ok(())
     }
 
     /// Archives the commits of a fenced primary, once a fork tells all readers to ignore them.

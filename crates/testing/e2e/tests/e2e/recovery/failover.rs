@@ -195,6 +195,7 @@ fn switchover_and_the_way_back_lose_no_commit() -> io::Result<()> {
         let writer = connect(&servers[old]);
         let writer = thread::spawn(move || insert_until_rejected(writer, total + 1));
         await_query_result(&mut clients[old], &format!("SELECT count(*) > {total} + 5 FROM t"), &["t"]);
+        run(&mut clients[old], "SELECT setval('t_id_seq', 500); SELECT setval('t_id_seq', 1)");
         run(&mut clients[old], "DEMOTE");
         assert_eq!(expect_sql_error(open, "COMMIT").0, READ_ONLY);
         total += writer.join().expect("the writer should end");
