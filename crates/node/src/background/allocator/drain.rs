@@ -1,7 +1,7 @@
 //! Tracks a node while it is drained or removed: it may fail at any time, or have failed without being detected yet.
 //!
-//! Invariants: a drain succeeds only if no fragment has a replica on the node. A replica of a leaderless table is
-//! abandoned only by a statement that found the node down at its start.
+//! Invariants: a drain succeeds only if no fragment has a replica on the node, or is about to get one. A replica of a
+//! leaderless table is abandoned only by a statement that found the node down at its start.
 
 use super::{POLL_INTERVAL, embedded_sites_of, node_of};
 use crate::background::chunking::is_transient;
@@ -155,6 +155,25 @@ fn down_error(node: &Arc<NodeContext>, leaving: NodeId) -> Option<Error> {
 
 fn has_replica_on(catalog: &Catalog, fragment: &Fragment, node: NodeId) -> bool {
     fragment.all_replicas().any(|replica| embedded_sites_of(catalog, node).any(|site| site.id == replica))
+}
+
+/// Returns true if a repartition or a layout change will give the node a replica, which can be moved only afterwards.
+///
+/// # Errors
+/// `NotInPrerequisiteState` instead, if the drain has waited too long.
+pub(super) fn expects_replica(catalog: &Catalog, leaving: NodeId, last_progress: Instant) -> Result<bool> {
+    let is_arriving = |table: &&Arc<Table>| {
+        let targets = table.target_fragments().iter().flat_map(|target| &target.replicas);
+        let planned = table.repartitioning.replica_change.iter().flat_map(|change| change.sites.iter().flatten());
+        targets.chain(planned).any(|site| node_of(catalog, *site) == Some(leaving))
+    };
+    let Some(table) = catalog.tables().values().find(is_arriving) else { return Ok(false) };
+    if last_progress.elapsed() < DETECTION_TIMEOUT {
+        return Ok(true);
+    }
+    let message = format!("cannot drain node {leaving} while table \"{}\" is moving to it", table.name);
+    Err(Error::new(ErrorKind::NotInPrerequisiteState, message)
+        .hint("Wait until atoll.progress lists no work on the table, and repeat the statement."))
 }
 
 /// Returns true if the node has no replicas left, and false if the drain must wait for fragments that cannot be moved

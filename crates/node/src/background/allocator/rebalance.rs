@@ -195,7 +195,9 @@ impl Rebalance {
                 continue;
             }
             let Some(step) = self.next_drain_step(&catalog, leaving)? else {
-                if drain::is_drained(&allocator.replicas, &catalog, leaving, &mut last_progress)? {
+                let is_empty = drain::is_drained(&allocator.replicas, &catalog, leaving, &mut last_progress)?;
+                // No change can switch to a replica on a lost node.
+                if is_empty && (lost.is_some() || !drain::expects_replica(&catalog, leaving, last_progress)?) {
                     return Ok(());
                 }
                 self.pause().await?;

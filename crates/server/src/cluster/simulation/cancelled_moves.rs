@@ -40,6 +40,21 @@ impl Probe for Race {
     }
 }
 
+/// Keeps a layout change running.
+struct SlowVerification;
+
+impl Probe for SlowVerification {
+    fn reach(&self, _: &'static str) {}
+
+    fn delay(&self, point: &'static str) -> Option<Duration> {
+        (point == "repartition: before the verification").then_some(HOLD)
+    }
+
+    fn threshold(&self, _: &'static str, _: u64, usual: u64) -> u64 {
+        usual
+    }
+}
+
 #[test]
 fn promotion_that_a_cancellation_overtakes_is_no_failure() -> Result<(), String> {
     child::run(Run { seed: 1, trace: Trace::Off }, |seed| {
@@ -83,5 +98,18 @@ fn drain_continues_after_the_table_that_it_was_to_move_is_dropped() -> Result<()
         console.submit(1, "DRAIN NODE 3".into());
         console.cluster.run_for(Duration::from_secs(1));
         console.query(2, "COMMIT").map(drop)
+    })
+}
+
+#[test]
+fn drain_moves_the_replica_that_a_running_layout_change_gives_the_node() -> Result<(), String> {
+    child::run(Run { seed: 1, trace: Trace::Off }, |seed| {
+        probes::install(Box::new(SlowVerification));
+        let mut console = Console::start(World::new(seed, fixed_latency(Duration::from_millis(1))), NODES)?;
+        console.query(1, "CREATE TABLE t (id int PRIMARY KEY) TABLESPACE node2")?;
+        console.query(1, "ALTER TABLE t SET (fragments = 2, sites = 'node2, node3', wait = false)")?;
+        console.query(1, "DRAIN NODE 3")?;
+        console.await_number(1, "SELECT count(*) FROM atoll.layout_changes WHERE state = 'done'", 1)?;
+        console.await_number(1, "SELECT count(*) FROM atoll.replicas WHERE table_name = 't' AND site = 'node3'", 0)
     })
 }
