@@ -46,6 +46,7 @@ INSERT INTO likes SELECT g, g FROM generate_series(1, 5) g;
 INSERT INTO visits SELECT g % 2, g FROM generate_series(1, 12) g;
 CREATE VIEW sales AS SELECT region, sum(net) FROM customers c JOIN shop.orders o ON o.customer = c.id GROUP BY 1;
 CREATE MATERIALIZED VIEW stored_sales AS TABLE sales;
-CREATE TABLE states (state shop.state);
+CREATE TYPE light AS ENUM ('red');
+CREATE TABLE states (state light);
 CREATE TABLE state_rows (stored states);
 CREATE DATABASE other;
