@@ -113,6 +113,12 @@ impl FaultKind {
         matches!(self, FaultKind::PowerLoss | FaultKind::Blackout)
     }
 
+    /// Returns true if the fault may leave a damaged store or a torn log, which counts toward no quorum until the other
+    /// members have repaired it.
+    pub fn may_disqualify_member(self) -> bool {
+        self.loses_power() || matches!(self, FaultKind::FailingDisk | FaultKind::UnreadableDisk)
+    }
+
     /// Returns true if the fault does little by itself, but makes the next one more harmful.
     pub fn only_prepares(self) -> bool {
         matches!(self, FaultKind::SlowLinks | FaultKind::SlowDisk | FaultKind::ClockStep | FaultKind::ClockDrift)

@@ -112,10 +112,12 @@ impl FaultPlan {
     fn draw(shape: Shape, rng: &mut Rng) -> Result<FaultPlan, String> {
         let mut possible = FaultKind::ALL.to_vec();
         possible.retain(|kind| shape.nodes > 1 || !kind.needs_peers());
-        // A node that rebuilds its store counts as failed, and no group needs to survive the loss of a second one.
-        possible.retain(|kind| !shape.may_lose_node || *kind != FaultKind::UnreadableDisk);
+        // No group needs to survive the loss of a second member.
+        possible.retain(|kind| !shape.may_lose_node || !kind.may_disqualify_member());
         let share = one_of(rng, &[80, 150, 300]);
-        let failover = one_of(rng, &FaultKind::FAILOVERS);
+        let failovers: Vec<FaultKind> =
+            FaultKind::FAILOVERS.into_iter().filter(|kind| possible.contains(kind)).collect();
+        let failover = one_of(rng, &failovers);
         // A small cluster stops altogether while the followers of a group stall.
         let stalling_shares: [usize; 3] = if shape.nodes >= 5 { [150, 250, 350] } else { [0, 0, 200] };
         let stalling_share = one_of(rng, &stalling_shares);
