@@ -8,7 +8,7 @@ mod constraints;
 
 pub use case::Case;
 
-use crate::history::{Event, Layout};
+use crate::history::{Event, Layout, Outcome};
 use crate::schedule::Protocol;
 use crate::schedule::schema::{COUNTING_TRIGGER, PLAIN_UNIQUE, TableId};
 use crate::schedule::statement::{
@@ -131,6 +131,20 @@ static DIFFERENCES: &[Difference] = &[
         *isolation != Isolation::ReadCommitted
             && case.event.subject_error() == Some("40001")
             && case.history.others_since(*transaction, *transaction).any(redefines_table)
+    }),
+    diverging("docs/develop/transactions.md", "the cleanup after an online schema change", |case| {
+        let Event { time, isolation, footprint, subject, .. } = case.event;
+        // If other DDL holds the table, a rollback leaves its hidden parts to a background job.
+        let has_delayed_cleanup = |other: &Event| {
+            ddl_table(other).is_some_and(|table| footprint.used.contains(&table))
+                && other.time < *time
+                && other.has_waited()
+        };
+        let is_about_definition = |message: &str| message.starts_with("the definition of table");
+        *isolation != Isolation::ReadCommitted
+            && case.event.subject_error() == Some("40001")
+            && matches!(subject, Some(Outcome::Error { message, .. }) if is_about_definition(message))
+            && case.history.events.iter().any(has_delayed_cleanup)
     }),
     diverging(MANUAL, "a query reads a table with the columns and rows that it had in the snapshot", |case| {
         let Event { transaction, isolation, footprint, statement, subject, .. } = case.event;
