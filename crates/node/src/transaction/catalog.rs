@@ -208,6 +208,17 @@ impl CatalogView<'_> {
         if current { Ok(()) } else { Err(definition_changed_error(table)) }
     }
 
+    /// Returns true if the transaction has dropped or replaced a column that others still read in the same fragments.
+    pub(super) fn has_dropped_shared_column(&self, table: &Table) -> bool {
+        if self.catalog_state.lock().ddl.is_none() {
+            return false;
+        }
+        self.node.catalog.latest().tables().get(&table.id).is_some_and(|committed| {
+            has_dropped_column(committed, table)
+                && table.fragments.iter().any(|own| committed.fragment_position(own.id).is_some())
+        })
+    }
+
     /// Checks that no other transaction has altered a table between the snapshot and the transaction's catalog.
     pub(super) fn check_unchanged_since_snapshot(&self, table: RelationId) -> Result<()> {
         let Some(earlier) = self.snapshot_state.catalog.get() else { return Ok(()) };
@@ -301,6 +312,10 @@ impl CatalogView<'_> {
         let mut catalog = self.node.catalog.current.load_full();
         if let Some(snapshot) = snapshot.filter(|_| self.keeps_history(&catalog, table, fragment_index, site)) {
             catalog = snapshot.later_catalog.clone();
+            // The snapshot may have rows that were written without the column.
+            if catalog.tables().get(&table.id).is_some_and(|later| has_dropped_column(table, later)) {
+                return Err(self.stale_read_error(definition_changed_error(table)));
+            }
         }
         if catalog.tables().get(&table.id).is_some_and(|later| table.has_replaced_column_in(later)) {
             return Err(self.stale_read_error(definition_changed_error(table)));
@@ -477,6 +492,12 @@ impl CatalogView<'_> {
         // A transaction without table locks has only read, so it has had no effect yet.
         if self.lock_set.is_empty() { error.before_any_effect() } else { error }
     }
+}
+
+/// Returns true if `later` has had a column that `table` shows, and no longer has it.
+fn has_dropped_column(table: &Table, later: &Table) -> bool {
+    let mut visible = table.columns.iter().filter(|column| !column.hidden);
+    visible.any(|column| column.id.0 < later.next_column && later.position(column.id).is_none())
 }
 
 /// Returns true if a fragment is unchanged, except that it may have further replicas. Writers then still meet the locks

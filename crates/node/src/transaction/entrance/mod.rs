@@ -84,6 +84,10 @@ impl<'a> Entrance<'a> {
             _ => error,
         })?;
         self.check_replica_identity(table, changes).await?;
+        // A commit's rows are visible before its catalog, and their readers would find NULL in the dropped column.
+        if self.catalog().has_dropped_shared_column(table) {
+            Box::pin(self.locks.exclude_readers(table.id, false)).await?;
+        }
         Ok(WritableTable(table))
     }
 

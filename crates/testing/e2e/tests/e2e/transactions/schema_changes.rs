@@ -429,3 +429,25 @@ fn preparation_needs_the_privileges_of_the_statement() {
     run(&mut admin, "GRANT REFERENCES ON p TO app; GRANT CREATE ON SCHEMA public TO app");
     run(&mut client, "ALTER TABLE t ADD FOREIGN KEY (v) REFERENCES p, ADD UNIQUE (n), ADD CHECK (n > 0)");
 }
+
+#[test]
+fn write_after_a_dropped_column_excludes_the_readers() {
+    let atoll = Atoll::start();
+    let mut reader = connect(&atoll);
+    let mut owner = connect(&atoll);
+    run(&mut owner, "CREATE TABLE t (id int PRIMARY KEY, a int, b int, v int); INSERT INTO t VALUES (1, 1, 1, 1)");
+    run(&mut owner, "SET lock_timeout = '200ms'");
+    run(&mut reader, "SET lock_timeout = '200ms'");
+    run(&mut reader, "BEGIN; SELECT * FROM t");
+    run(&mut owner, "BEGIN; UPDATE t SET v = 2; ALTER TABLE t DROP a; COMMIT");
+
+    // Between this commit and the arrival of its catalog, a reader would find the new row without `b`.
+    run(&mut owner, "BEGIN; ALTER TABLE t DROP b");
+    assert_eq!(expect_sql_error(&mut owner, "UPDATE t SET v = 3").0, "55P03");
+    run(&mut owner, "ROLLBACK");
+    run(&mut reader, "COMMIT");
+    run(&mut owner, "BEGIN; ALTER TABLE t DROP b; UPDATE t SET v = 3");
+    assert_eq!(expect_sql_error(&mut reader, "SELECT * FROM t").0, "55P03");
+    run(&mut owner, "COMMIT");
+    assert_eq!(rows(&mut reader, "SELECT * FROM t"), ["1,3"]);
+}
