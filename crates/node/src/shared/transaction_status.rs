@@ -6,6 +6,9 @@
 //! position. A *marker* on the home site has the outcome of a single ID. Prepared transactions write one, as do the
 //! commits of a standalone server that have asked for their ID.
 //!
+//! A cluster that takes over another's data cannot know which IDs that one has assigned, or will assign. So it moves
+//! to a random later *range* of IDs, and keeps only the low half, which it compares with `xmin`.
+//!
 //! Invariants:
 //! - The IDs of an incarnation increase, and its first one exceeds all that were reserved before.
 //! - An abort is presumed only for an ended incarnation of a standalone server, and only for an ID that writes a marker
@@ -34,6 +37,12 @@ const BLOCK_SIZE: usize = 4000;
 const KEPT_EXTENTS: usize = 64;
 /// PostgreSQL reserves the lower values of an ID's low half.
 const FIRST_NORMAL_XID: u32 = 3;
+/// The number of IDs in a range. `age()` in `query/system/functions/waiting.rs` assumes the same number.
+const RANGE_SIZE: u64 = 1 << 34;
+/// The number of ranges from which a cluster chooses. Its first move keeps the IDs exact in a `float8`.
+const RANGE_CHOICES: u64 = 1 << 18;
+/// From this ID on, a move is as short as possible, because `txid_current()` returns an `int8`.
+const SHORT_MOVES_FROM: u64 = 1 << 62;
 
 /// The state of an ID. A stored block has one of these letters for each ID.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -103,6 +112,21 @@ fn oldest_kept(spans: &[Span]) -> u64 {
 /// Returns the first ID after all extents.
 fn end_of(spans: &[Span]) -> u64 {
     spans.last().map_or(FIRST_ID, |last| last.extent_end())
+}
+
+fn range_start(id: u64) -> u64 {
+    id - id % RANGE_SIZE
+}
+
+/// Returns an ID with the low half of `end` in a later range, such that no earlier ID is [near](is_near) it.
+fn choose_range(end: u64, random: u64) -> u64 {
+    let choice = if end < SHORT_MOVES_FROM { random % RANGE_CHOICES } else { 0 };
+    range_start(end) + (2 + choice) * RANGE_SIZE + u64::from(end as u32)
+}
+
+/// Returns false for an ID of another cluster, or one from before this cluster's last move to another range.
+fn is_near(id: u64, end: u64) -> bool {
+    id.abs_diff(end) < RANGE_SIZE
 }
 
 /// Chooses a block that follows the node's newest one and has an ID above `after`. A new extent gets `stride` blocks.
@@ -218,6 +242,18 @@ pub(crate) fn has_block(home: &dyn Branch, id: u64) -> Result<bool> {
     Ok(StoredBlock::read(home, id)?.is_some())
 }
 
+/// Returns the first ID after all that have been reserved.
+async fn reserved_end(home: &Home) -> Result<u64> {
+    let blocks = StoredBlock::list(&*home.branch().await?)?;
+    Ok(end_of(&spans_of(&blocks)))
+}
+
+/// Returns the ID through which all nodes must skip to move the cluster to another range.
+pub(crate) async fn next_range(home: &Home) -> Result<u64> {
+    let end = reserved_end(home).await?;
+    Ok(choose_range(end, rand::random()))
+}
+
 fn is_member(term: &TermRecord, incarnation: Incarnation) -> bool {
     term.coordinator == Some(incarnation) || term.members.iter().any(|member| member.incarnation == incarnation)
 }
@@ -321,6 +357,12 @@ impl TransactionStatuses {
     /// Returns the highest ID that has been assigned or skipped, or 0.
     pub(crate) fn last(&self) -> u64 {
         self.state.lock().last
+    }
+
+    /// Returns the first ID of the current range. The node must have reserved a block.
+    pub(crate) fn range_start(&self) -> u64 {
+        let state = self.state.lock();
+        range_start(state.blocks.last().map_or(0, |block| block.span.last()).max(state.last))
     }
 
     /// Makes all later IDs exceed `id`.
@@ -444,7 +486,7 @@ impl TransactionStatuses {
 
     /// Implements `pg_xact_status`. It reads the places of an outcome in the order in which the outcome moves.
     pub(crate) async fn look_up(&self, home: &Home, id: u64) -> Result<Option<&'static str>> {
-        if id < FIRST_ID {
+        if id < FIRST_ID || !is_near(id, reserved_end(home).await?) {
             return Ok(None);
         }
         let reported = self.ask_owner(home, id).await?;
@@ -504,5 +546,17 @@ mod tests {
         assert_eq!(choose_block(&[first, second], None, 0, 3).first, end);
         assert_eq!(choose_block(&[first, second], Some(first), end - 1, 2).first, end);
         assert!(choose_block(&[first], Some(first), 2_000_000_123, 1).index_of(2_000_000_124).is_some());
+    }
+
+    #[test]
+    fn another_range_keeps_the_low_half_and_leaves_all_earlier_ids_behind() {
+        for end in [FIRST_ID, RANGE_SIZE - 1, 3 * RANGE_SIZE + (1 << 32), SHORT_MOVES_FROM] {
+            for random in [0, 1, u64::MAX] {
+                let moved = choose_range(end, random);
+                assert_eq!(moved as u32, end as u32);
+                assert!(moved > end && !is_near(end, moved));
+            }
+        }
+        assert!(choose_range(FIRST_ID, u64::MAX) < 1 << f64::MANTISSA_DIGITS);
     }
 }

@@ -16,8 +16,11 @@ use crate::concurrency::snapshot_registry::Origin;
 use crate::metadata::{persist, prepared_registry};
 use crate::rows;
 use crate::shared::context::NodeContext;
-use crate::shared::transaction_status::FIRST_ID;
-use atoll_model::{Catalog, CommitTime, DatabaseId, Error, ErrorKind, Result, SqlType, Table, Tag, Value};
+use crate::shared::transaction_status::{FIRST_ID, next_range};
+use atoll_model::{
+    Catalog, CatalogCommand, CommitTime, DatabaseId, Error, ErrorKind, Result, SqlType, StandbyChange, StandbyPhase,
+    Table, Tag, Value,
+};
 use atoll_ports::cluster::{
     CatalogAccess as _, FragmentRef, Release, RowReads as _, SnapshotControl as _, SnapshotIds, awaits_upgrade,
 };
@@ -86,6 +89,30 @@ pub(super) async fn separate(node: &Arc<NodeContext>) -> Result<()> {
     Ok(())
 }
 
+/// Returns true if a command gives the cluster a history that its own IDs and outcomes do not describe.
+pub(super) fn replaces_history(catalog: &Catalog, command: &CatalogCommand) -> bool {
+    match command {
+        CatalogCommand::Standby(StandbyChange::Start { .. }) => !catalog.is_standby(),
+        // A fenced primary has reversed commits. A demoted one has lost none, and its IDs differ from its successor's.
+        CatalogCommand::Standby(StandbyChange::Follow { .. }) => {
+            catalog.standby().as_ref().is_some_and(|standby| matches!(standby.phase, StandbyPhase::Fenced(_)))
+        }
+        _ => false,
+    }
+}
+
+/// Moves the IDs of all nodes to another range, which makes the outcomes of all earlier IDs unknown.
+pub(super) async fn change_range(node: &Arc<NodeContext>) -> Result<()> {
+    if node.role.all_nodes_run(Release::V0_6) {
+        let last = next_range(&node.home).await?;
+        // The stored block makes nodes that start later begin in this range.
+        outcomes::reserve_after(node, last).await?;
+        node.statuses.skip_through(last);
+        ask_others::<()>(node, IdRequest::SkipThrough(last)).await?;
+    }
+    Ok(())
+}
+
 /// Makes this node skip all IDs that any node has assigned, and returns the highest.
 async fn catch_up(node: &Arc<NodeContext>) -> Result<u64> {
     node.role.check_majority_to("order transaction IDs")?;
@@ -110,11 +137,13 @@ async fn skip_through(node: &Arc<NodeContext>, last: u64) -> Result<()> {
     Ok(())
 }
 
-/// Makes the IDs of all nodes exceed a stored `xmin` from their next order on, even after a restart.
+/// Makes the low halves of all nodes' IDs exceed a stored `xmin` from their next order on, even after a restart.
 pub(super) async fn pass_version(node: &Arc<NodeContext>, version: u64) -> Result<()> {
     if version >= FIRST_ID {
-        outcomes::reserve_after(node, version).await?;
-        node.statuses.skip_through(version);
+        outcomes::reserve_after(node, 0).await?;
+        let id = node.statuses.range_start() + version;
+        outcomes::reserve_after(node, id).await?;
+        node.statuses.skip_through(id);
     }
     Ok(())
 }

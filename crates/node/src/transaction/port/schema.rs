@@ -60,7 +60,13 @@ impl SchemaChanges for Txn {
             }
             Box::pin(outcomes::ensure_id(self)).await?;
         }
-        self.schema().change_catalog_as(command, owner.as_deref()).await
+        let replaces_history = id_order::replaces_history(&self.catalog(), &command);
+        self.schema().change_catalog_as(command, owner.as_deref()).await?;
+        // The range changes before the commit, but not for a command that is rejected.
+        if replaces_history {
+            Box::pin(id_order::change_range(&self.node)).await?;
+        }
+        Ok(())
     }
 
     async fn lock_definitions(&self, tables: &[Arc<Table>]) -> Result<()> {

@@ -15,6 +15,8 @@ use std::time::Duration;
 
 /// PostgreSQL reserves the lower transaction IDs.
 const FIRST_NORMAL_TRANSACTION: u32 = 3;
+/// A cluster that takes over another's data adds a multiple of this to its transaction IDs, which is no wraparound.
+const TRANSACTION_RANGE_SIZE: u64 = 1 << 34;
 
 /// A function that may wait.
 #[derive(Clone, Copy)]
@@ -154,7 +156,7 @@ async fn transaction_age(cx: &CallContext<'_>, id: u32) -> Result<i32> {
     if id < FIRST_NORMAL_TRANSACTION {
         return Ok(0);
     }
-    let current = cx.session.transaction_id().await?;
+    let current = cx.session.transaction_id().await? % TRANSACTION_RANGE_SIZE;
     Ok(match u32::try_from(current) {
         // Until the IDs wrap around, a distance of more than 31 bits cannot mean a later transaction.
         Ok(current) if id <= current => i32::try_from(current - id).unwrap_or(i32::MAX),

@@ -127,6 +127,11 @@ fn standby_rejects_writes_until_it_is_promoted() -> io::Result<()> {
     run(&mut connect(&first), "CREATE ROLE ann; CREATE TOPIC clicks (page int); CREATE TABLE seen (page int)");
     run(&mut connect(&first), "CREATE CONSUMER note ON clicks AS INSERT INTO seen SELECT page FROM clicks");
     let primary = &mut vault.start_primary(&first, "")?;
+    run(primary, "SELECT xmin FROM t");
+    for _ in 0..20 {
+        run(primary, "UPDATE t SET note = 'versioned'");
+    }
+    await_archive(primary);
     assert_eq!(expect_sql_error(primary, "SELECT pg_promote()").0, "55000");
     assert_eq!(expect_sql_error(primary, "START STANDBY FROM vault").0, "55000");
     let idle = &mut connect(&second);
@@ -171,6 +176,7 @@ fn standby_rejects_writes_until_it_is_promoted() -> io::Result<()> {
     assert_eq!(rows(standby, "SELECT pg_promote()"), ["t"]);
     assert_eq!(reported_roles(idle)?, ["off"]);
     assert_eq!(rows(standby, settings), ["off,off"]);
+    assert_eq!(rows(standby, "SELECT age(xmin) BETWEEN 1 AND 100000 FROM t"), ["t"]);
     run(standby, "INSERT INTO t DEFAULT VALUES; INSERT INTO clicks VALUES (7)");
     await_query_result(standby, "TABLE seen", &["7"]);
     await_recovery(primary, "t");
@@ -410,12 +416,18 @@ fn former_primary_lists_and_reverses_its_missed_commits() -> io::Result<()> {
     run(primary, "INSERT INTO ranks VALUES ('a', 1), ('b', 2)");
     let standby = &mut vault.start_standby(&second, "standby", "")?;
     let missed = [
-        "INSERT INTO t VALUES (4, 'missed')",
+        "SELECT set_config('test.missed', txid_current()::text, false); INSERT INTO t VALUES (4, 'missed')",
         "DELETE FROM t WHERE id = 2; UPDATE t SET note = 'short' WHERE id = 3",
         "UPDATE ranks SET rank = 3 - rank",
         "CREATE TABLE later AS SELECT 1 AS n; GRANT SELECT ON t TO ann",
     ];
     fail_over(&vault, primary, standby, &missed)?;
+    let missed_status = format!("SELECT txid_status({})", rows(primary, "SHOW test.missed").concat());
+    let new_status = format!("SELECT txid_status({})", rows(standby, "SELECT txid_current()").concat());
+    assert_eq!(rows(standby, &missed_status), ["-"]);
+    assert_eq!(rows(primary, &missed_status), ["committed"]);
+    assert_eq!(rows(standby, &new_status), ["committed"]);
+    assert_eq!(rows(primary, &new_status), ["-"]);
     let list = "SELECT table_name, inserted, updated, deleted, has_ddl FROM atoll.missed_transactions()";
     let expected = ["public.t,1,0,0,f", "public.t,0,1,1,f", "public.ranks,0,2,0,f", "public.later,1,0,0,t"];
     assert_eq!(rows(primary, list), expected);
@@ -427,6 +439,7 @@ fn former_primary_lists_and_reverses_its_missed_commits() -> io::Result<()> {
 
     run(primary, "START STANDBY FROM vault");
     assert!(primary.notices().concat().contains("4 transactions"), "{:?}", primary.notices());
+    assert_eq!(rows(primary, &missed_status), ["-"]);
     let state = "SELECT (SELECT string_agg(id || ':' || md5(coalesce(note, '')), ' ' ORDER BY id) FROM t),
         (SELECT string_agg(name || rank, ' ' ORDER BY name) FROM ranks),
         to_regclass('later'), has_table_privilege('ann', 't', 'SELECT')";
