@@ -18,8 +18,8 @@ use crate::rows;
 use crate::shared::context::NodeContext;
 use crate::shared::transaction_status::{FIRST_ID, next_range};
 use atoll_model::{
-    Catalog, CatalogCommand, CommitTime, DatabaseId, Error, ErrorKind, Result, SqlType, StandbyChange, StandbyPhase,
-    Table, Tag, Value,
+    Catalog, CatalogCommand, CommitTime, DatabaseId, Error, ErrorKind, RestoreStep, Result, SqlType, StandbyChange,
+    StandbyPhase, Table, Tag, Value,
 };
 use atoll_ports::cluster::{
     CatalogAccess as _, FragmentRef, Release, RowReads as _, SnapshotControl as _, SnapshotIds, awaits_upgrade,
@@ -96,6 +96,12 @@ pub(super) fn replaces_history(catalog: &Catalog, command: &CatalogCommand) -> b
         // A fenced primary has reversed commits. A demoted one has lost none, and its IDs differ from its successor's.
         CatalogCommand::Standby(StandbyChange::Follow { .. }) => {
             catalog.standby().as_ref().is_some_and(|standby| matches!(standby.phase, StandbyPhase::Fenced(_)))
+        }
+        // Only the restore of a whole cluster keeps the IDs of its tables. A standby has changed its range before.
+        CatalogCommand::Restore(plan, RestoreStep::Publish(_)) if !catalog.is_standby() => {
+            let Ok(next) = catalog.apply(command) else { return false };
+            plan.tables()
+                .all(|table| next.tables().contains_key(&table.id) && !catalog.tables().contains_key(&table.id))
         }
         _ => false,
     }

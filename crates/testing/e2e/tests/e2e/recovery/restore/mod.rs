@@ -105,11 +105,18 @@ fn restores_all_objects_into_a_cluster_and_back_into_one_site() {
     run(client, "CREATE TEMP TABLE scratch (id serial PRIMARY KEY); CREATE TEMP VIEW seen AS TABLE customers");
     run(client, &format!("BACKUP TO {}", first.url));
     let expected = state(client);
+    let original_status = format!("SELECT txid_status({})", rows(client, "SELECT txid_current()").concat());
 
     let cluster = Cluster::start_unreplicated(3);
+    // This node has reserved IDs before the restore.
+    let coordinator = &mut connect(cluster.node(cluster.coordinator().expect("coordinator")));
+    run(coordinator, "SELECT txid_current()");
     let client = &mut connect(cluster.node(cluster.coordinator().expect("coordinator") % 3 + 1));
     run(client, &format!("RESTORE FROM {}", first.url));
     assert_eq!(client.notices(), [""; 0]);
+    let own_status = format!("SELECT txid_status({})", rows(coordinator, "SELECT txid_current()").concat());
+    assert_eq!(rows(client, &own_status), ["committed"]);
+    assert_eq!(rows(client, &original_status), ["-"]);
     assert_eq!(rows(client, "SELECT count(*) FROM atoll.group_members"), ["3"]);
     assert_eq!(state(&mut connect(&cluster)), expected);
     run(client, &format!("BACKUP TO {}", second.url));
