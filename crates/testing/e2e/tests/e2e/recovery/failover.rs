@@ -167,6 +167,9 @@ fn standby_rejects_writes_until_it_is_promoted() -> io::Result<()> {
     let upload = http::request(second.http_address(), &["POST /blobs", "Content-Type: image/png"], b"content")?;
     assert!(upload.text().contains(READ_ONLY), "{}", upload.text());
     assert_eq!(expect_sql_error(standby, "DROP REPOSITORY vault").0, "55006");
+    for sql in ["ACCEPT DATA LOSS FOR TABLE t", "REOPEN SITE g FROM m ACCEPT DATA LOSS"] {
+        assert_eq!(expect_sql_error(standby, sql).1, "cannot accept data loss on a standby", "{sql}");
+    }
     run(standby, "ALTER REPOSITORY vault OPTIONS (keep '1 day'); SET ROLE ann");
     for sql in ["PROMOTE", "SELECT pg_promote()", "DEMOTE", "START STANDBY FROM vault"] {
         assert_eq!(expect_sql_error(standby, sql).0, "42501", "{sql}");
