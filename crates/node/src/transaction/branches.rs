@@ -307,6 +307,9 @@ impl Branches<'_> {
             Some(at) => site.begin_at(options, at).await?,
             None => site.begin(options).await?,
         };
+        if at.is_none() {
+            self.catalog.record_later_catalog();
+        }
         let mut state = self.branch_set.state.lock();
         if state.finished {
             return Err(Error::transaction_ended());
@@ -331,6 +334,12 @@ impl Branches<'_> {
         }
         state.branches.push((participant, branch.clone()));
         Ok(branch)
+    }
+
+    /// Gives a branch a new snapshot in the middle of a `ReadCommitted` statement.
+    pub(super) fn renew_snapshot(&self, branch: &dyn Branch) {
+        branch.begin_statement();
+        self.catalog.record_later_catalog();
     }
 
     /// Acquires an admission permit unless the transaction already has one. A transaction that holds locks or branches

@@ -310,12 +310,20 @@ impl CatalogView<'_> {
             return Ok(());
         }
         let mut catalog = self.node.catalog.current.load_full();
-        if let Some(snapshot) = snapshot.filter(|_| self.keeps_history(&catalog, table, fragment_index, site)) {
-            catalog = snapshot.later_catalog.clone();
-            // The snapshot may have rows that were written without the column.
-            if catalog.tables().get(&table.id).is_some_and(|later| has_dropped_column(table, later)) {
-                return Err(self.stale_read_error(definition_changed_error(table)));
+        let after_snapshot = match snapshot.filter(|_| self.keeps_history(&catalog, table, fragment_index, site)) {
+            Some(snapshot) => {
+                catalog = snapshot.later_catalog.clone();
+                Some(catalog.clone())
             }
+            None if catalog.sites().is_stored_embedded(site) => {
+                self.snapshot_state.later_catalog.if_used(|later| later.clone()).flatten()
+            }
+            None => None,
+        };
+        // The snapshot may have rows that were written without the column.
+        let later_table = after_snapshot.as_ref().and_then(|later| later.tables().get(&table.id));
+        if later_table.is_some_and(|later| has_dropped_column(table, later)) {
+            return Err(self.stale_read_error(definition_changed_error(table)));
         }
         if catalog.tables().get(&table.id).is_some_and(|later| table.has_replaced_column_in(later)) {
             return Err(self.stale_read_error(definition_changed_error(table)));
@@ -325,6 +333,15 @@ impl CatalogView<'_> {
             return Err(self.stale_read_error(definition_changed_error(table)));
         }
         self.check_route(&catalog, table, fragment_index, |current| !current.is_lost && current.reads.contains(&site))
+    }
+
+    /// Records the DDL that a snapshot without a timestamp may reflect. Call it just after the snapshot is taken, so
+    /// that [`CatalogView::check_serves`] can ignore later DDL.
+    pub(super) fn record_later_catalog(&self) {
+        if !self.sees_newest_catalog() {
+            let mut later = self.snapshot_state.later_catalog.lock();
+            *later = Some(self.node.catalog.current.load_full());
+        }
     }
 
     /// Checks that a saved snapshot has the rows of a table that a STABLE function has bound with a newer catalog.

@@ -186,7 +186,7 @@ impl LeaderlessAccess<'_> {
         let Some(branch) = self.branches.existing_branch(self.node.sites.participant(site)?)? else { return Ok(()) };
         let per_statement = self.options.isolation == Isolation::ReadCommitted;
         if per_statement && !has_read {
-            branch.begin_statement();
+            self.branches.renew_snapshot(&*branch);
         } else if branch.snapshot().0 <= merged_at && (is_snapshot_read || !per_statement) {
             let message = "could not serialize access: a replica of a leaderless table has caught up since the snapshot was taken";
             return Err(

@@ -86,6 +86,7 @@ impl Reader<'_> {
                 Err(error) if error.kind() == ErrorKind::LockTimeout && self.waits_in_branch(&*site) => {}
                 result => {
                     let row = self.branches.detect_site_failure(replica.site, result)?;
+                    self.catalog.record_later_catalog();
                     self.catalog.confirm_serves(&fragment.table, fragment.position, replica.site).await?;
                     return Ok(row);
                 }

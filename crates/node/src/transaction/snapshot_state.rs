@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 use super::snapshot_catalog::SnapshotCatalog;
 use crate::concurrency::snapshot_registry::{ExportedSnapshot, RecentSnapshot, Snapshot};
 use crate::coordinator::LedgerTime;
+use crate::metadata::indexed_catalog::IndexedCatalog;
 
 /// A transaction's snapshots of embedded data.
 #[derive(Default)]
@@ -97,6 +98,8 @@ pub(super) struct SnapshotState {
     pub(super) timestamp: Mutex<ReadTimestamp>,
     /// Set once DDL has made the transaction's catalog newer than its snapshot.
     pub(super) catalog: OnceLock<SnapshotCatalog>,
+    /// The catalog that was current just after a branch took its own snapshot, if it was newer than the transaction's.
+    pub(super) later_catalog: RareMutex<Option<Arc<IndexedCatalog>>>,
     /// The branches on this node's members of replica groups, which serve the reads of the current statement.
     pub(super) local_branches: RareMutex<Vec<(SiteId, Arc<dyn Branch>)>>,
     /// The snapshot that the reader accepts instead of a new one.

@@ -176,7 +176,7 @@ impl Snapshots<'_> {
         }
         // A commit may have finished since the statement began.
         if let Some(branch) = self.branches.existing_branch(participant)? {
-            branch.begin_statement();
+            self.branches.renew_snapshot(&*branch);
         }
         Ok(true)
     }
@@ -238,7 +238,7 @@ impl Snapshots<'_> {
         }
         let branch = self.branches.branch_at(self.branches.site_of(participant)?).await?;
         if self.is_per_statement() {
-            branch.begin_statement();
+            self.branches.renew_snapshot(&*branch);
         }
         branch.take_snapshot().await
     }

@@ -34,7 +34,8 @@ impl Statements<'_> {
     pub(crate) async fn begin(&self) -> Result<()> {
         let coordinator = &self.node.coordinator;
         let is_read_committed = self.options.isolation == Isolation::ReadCommitted;
-        if is_read_committed && !self.branch_set.is_empty() {
+        let renews_branches = is_read_committed && !self.branch_set.is_empty();
+        if renews_branches {
             // A second statement follows a query that was expected to be the only one. The new statement may write and
             // must see the latest commits, so stop reading from followers.
             self.branches.switch_to_leader_reads();
@@ -57,7 +58,11 @@ impl Statements<'_> {
                 self.snapshot_state.discard_timestamp();
             }
             self.catalog_state.lock().refresh(&latest)?;
+            self.snapshot_state.later_catalog.if_used(Option::take);
             self.branch_set.begin_statement();
+        }
+        if renews_branches {
+            self.branches.catalog.record_later_catalog();
         }
         Ok(())
     }

@@ -451,3 +451,30 @@ fn write_after_a_dropped_column_excludes_the_readers() {
     run(&mut owner, "COMMIT");
     assert_eq!(rows(&mut reader, "SELECT * FROM t"), ["1,3"]);
 }
+
+#[test]
+fn query_reads_no_row_that_was_written_without_its_column() {
+    let atoll = Atoll::start();
+    let mut reader = connect(&atoll);
+    let mut owner = connect(&atoll);
+    run(&mut owner, "CREATE TABLE t (id int PRIMARY KEY, a int, b int, v int); INSERT INTO t VALUES (1, 1, 1, 1)");
+    let mut sum_while_dropped = |reader: &mut Client, column: &str| {
+        let sum = format!("SELECT sum({column}) FROM t WHERE id > length(x::text)");
+        run(&mut owner, "SELECT pg_advisory_lock(1)");
+        thread::scope(|scope| {
+            scope.spawn(|| {
+                await_query_result(&mut owner, "SELECT count(*) FROM pg_locks WHERE NOT granted", &["1"]);
+                run(&mut owner, &format!("ALTER TABLE t DROP {column}"));
+                run(&mut owner, "UPDATE t SET v = v + 1");
+                run(&mut owner, "SELECT pg_advisory_unlock(1)");
+            });
+            let result = reader.query(&format!("SELECT 1 / coalesce(({sum}), 0) FROM pg_advisory_xact_lock(1) x"));
+            result.err().map(|error| error.sqlstate().unwrap_or_default().to_owned())
+        })
+    };
+    // The first read takes the snapshot, so the query starts again with the new definition. NULL would cause 22012.
+    assert_eq!(sum_while_dropped(&mut reader, "a").as_deref(), Some("42703"));
+    // A later statement of a transaction takes its snapshot when it begins.
+    run(&mut reader, "BEGIN; SELECT count(*) FROM t");
+    assert_eq!(sum_while_dropped(&mut reader, "b"), None);
+}
