@@ -72,7 +72,17 @@ pub(super) async fn run(
             check_no_holder(cx, &targets, if shared_lock(mode).is_some() { TableLock::Write } else { lock }).await?;
         }
         match lock_all(cx, &targets, mode, lock, no_wait).await {
-            Ok(false) => return Ok(()),
+            Ok(false) if cx.txn.latest_catalog().version() == cx.catalog().version() => return Ok(()),
+            // The holder of a lock may have revoked a privilege, or renamed a relation.
+            Ok(false) => {
+                if can_restart {
+                    cx.txn.begin_statement().await?;
+                }
+                let current = resolve(cx, tables, mode)?;
+                if current.iter().map(|target| target.id).eq(targets.iter().map(|target| target.id)) {
+                    return Ok(());
+                }
+            }
             Ok(true) => {}
             Err(error) if can_restart && error.is_before_any_effect() && attempts < MAX_ATTEMPTS => {
                 attempts += 1;

@@ -112,6 +112,13 @@ pub(crate) async fn refresh(cx: &StatementContext, name: &QualifiedName, with_da
     Ok(Execution::Done { tag: "REFRESH MATERIALIZED VIEW", rows: None })
 }
 
+/// Checks the privileges for a refresh, both in the transaction's catalog and in the latest one.
+fn check_refresh(cx: &StatementContext, command: &CatalogCommand) -> Result<()> {
+    let steps = [DdlStep::Apply(command.clone())];
+    privileges::check_steps(&steps, &cx.catalog(), cx.identity())?;
+    privileges::check_steps(&steps, cx.authorization().current(), cx.identity())
+}
+
 /// Returns false if the view has got another name or owner before it was locked. The refresh must then start again.
 async fn try_refresh(cx: &StatementContext, name: &QualifiedName, with_data: bool) -> Result<bool> {
     let name = cx.with_binder(|binder| binder.relation_name(name))?;
@@ -123,9 +130,7 @@ async fn try_refresh(cx: &StatementContext, name: &QualifiedName, with_data: boo
         });
     };
     let command = CatalogCommand::Refresh { name: name.clone(), as_of: with_data.then(clock::now) };
-    for version in [&catalog, cx.authorization().current()] {
-        privileges::check_steps(&[DdlStep::Apply(command.clone())], version, cx.identity())?;
-    }
+    check_refresh(cx, &command)?;
     let owner = catalog.security().owner_of(table.id);
     let truncate = async {
         super::locks::lock_relations(cx, &[table.id]).await?;
@@ -134,6 +139,7 @@ async fn try_refresh(cx: &StatementContext, name: &QualifiedName, with_data: boo
         if !is_same_view || locked.security().owner_of(table.id) != owner {
             return Ok(false);
         }
+        check_refresh(cx, &command)?;
         cx.txn.apply(command).await.map(|()| true)
     };
     if !with_data {

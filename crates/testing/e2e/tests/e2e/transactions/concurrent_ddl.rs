@@ -102,6 +102,28 @@ fn related_ddl_waits(sessions: &mut Sessions) {
     });
 }
 
+fn names_and_privileges_are_checked_after_a_wait(sessions: &mut Sessions) {
+    run(&mut sessions.first, "CREATE TABLE guarded (); CREATE MATERIALIZED VIEW summary AS SELECT 1 AS n");
+    run(&mut sessions.first, "CREATE ROLE visitor; GRANT USAGE ON SCHEMA u TO visitor");
+    run(&mut sessions.second, "SET ROLE visitor");
+    for (relation, statement) in [
+        ("guarded", "LOCK guarded"),
+        ("guarded", "SET TRANSACTION ISOLATION LEVEL REPEATABLE READ; LOCK guarded"),
+        ("summary", "REFRESH MATERIALIZED VIEW summary"),
+    ] {
+        run(&mut sessions.first, &format!("GRANT MAINTAIN ON {relation} TO visitor"));
+        let held =
+            format!("LOCK guarded; REFRESH MATERIALIZED VIEW summary; REVOKE MAINTAIN ON {relation} FROM visitor");
+        sessions.check_waits(&held, &format!("BEGIN; {statement}"), Some("42501"));
+        run(&mut sessions.second, "ROLLBACK");
+    }
+    run(&mut sessions.second, "RESET ROLE");
+    let rename = "LOCK guarded; ALTER TABLE guarded RENAME TO unguarded";
+    sessions.check_waits(rename, "BEGIN READ ONLY; LOCK guarded IN ACCESS SHARE MODE", Some("42P01"));
+    run(&mut sessions.second, "ROLLBACK");
+    run(&mut sessions.first, "DROP TABLE unguarded; DROP MATERIALIZED VIEW summary");
+}
+
 /// In these cases, PostgreSQL 15 leaves a dangling dependency or reports a violation of a catalog's index.
 fn names_types_and_routines_are_locked(sessions: &mut Sessions) {
     run(&mut sessions.first, "CREATE FUNCTION one() RETURNS int RETURN 1; CREATE DOMAIN small AS int; CREATE ROLE bob");
@@ -251,6 +273,7 @@ fn check_like_postgresql(first: &dyn Server, second: &dyn Server) -> Sessions {
 
 fn check_atoll(first: &dyn Server, second: &dyn Server) {
     let mut sessions = check_like_postgresql(first, second);
+    names_and_privileges_are_checked_after_a_wait(&mut sessions);
     names_types_and_routines_are_locked(&mut sessions);
     private_tables_need_no_catalog_lock(&mut sessions);
     revoke_sees_a_grant_after_its_snapshot(&mut sessions);
