@@ -25,17 +25,11 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The statement's error, or `NotSupported` for a statement that is not implemented.
 pub(crate) async fn run_ddl(cx: &StatementContext, statement: &Statement, text: &str) -> Result<Execution> {
     let mut cx = cx.clone();
+    let (databases, force) = removed_database_names(statement);
+    for name in databases {
+        wait_for_clients(&cx, statement, name, force).await?;
+    }
     match statement {
-        Statement::Drop(drop) if drop.kind == ObjectKind::Database => {
-            for name in &drop.names {
-                wait_for_clients(&cx, statement, name, drop.force).await?;
-            }
-        }
-        Statement::AlterObject(alter)
-            if alter.object.kind == ObjectKind::Database && matches!(alter.action, ObjectAction::Rename(_)) =>
-        {
-            wait_for_clients(&cx, statement, &alter.object.name, false).await?;
-        }
         Statement::Drop(drop)
             if matches!(drop.kind, ObjectKind::Endpoint | ObjectKind::Consumer)
                 && cx.identity().database != DatabaseId::DEFAULT =>
@@ -54,6 +48,9 @@ pub(crate) async fn run_ddl(cx: &StatementContext, statement: &Statement, text: 
         _ => {}
     }
     let execution = run_one(cx.clone(), statement.clone(), text).await?;
+    for name in databases {
+        wait_for_new_clients(&cx, name, force).await?;
+    }
     if let Statement::CreateSchema(create) = statement {
         create_elements(&cx, create, text).await?;
     }
@@ -72,6 +69,19 @@ async fn run_one(mut cx: StatementContext, mut statement: Statement, text: &str)
     clauses.apply(&cx).await.map(|()| execution)
 }
 
+/// Returns the names of the databases that a statement drops or renames, and true if it ends their sessions.
+fn removed_database_names(statement: &Statement) -> (&[ObjectName], bool) {
+    match statement {
+        Statement::Drop(drop) if drop.kind == ObjectKind::Database => (&drop.names[..], drop.force),
+        Statement::AlterObject(alter)
+            if alter.object.kind == ObjectKind::Database && matches!(alter.action, ObjectAction::Rename(_)) =>
+        {
+            (std::slice::from_ref(&alter.object.name), false)
+        }
+        _ => (&[], false),
+    }
+}
+
 /// Waits until the database that a statement drops or renames has no clients. With `force`, ends their sessions.
 async fn wait_for_clients(cx: &StatementContext, statement: &Statement, name: &ObjectName, force: bool) -> Result<()> {
     // Binding checks the privileges.
@@ -82,6 +92,16 @@ async fn wait_for_clients(cx: &StatementContext, statement: &Statement, name: &O
     if matches!(statement, Statement::Drop(_)) {
         super::subscription::check_database_is_unused(cx, database).await?;
     }
+    wait_until_unused(cx, database, "database", force).await
+}
+
+/// Like [`wait_for_clients`], after the statement has run. Clients may have connected while it waited for its locks.
+async fn wait_for_new_clients(cx: &StatementContext, name: &ObjectName, force: bool) -> Result<()> {
+    let name = &ddl::plain_name(name)?.name;
+    let database = cx.shared.cluster.catalog().databases().named(name).map(|database| database.id);
+    // IF EXISTS may have skipped a database that another transaction has created since.
+    let is_removed = cx.txn.latest_catalog().databases().named(name).is_none();
+    let Some(database) = database.filter(|_| is_removed) else { return Ok(()) };
     wait_until_unused(cx, database, "database", force).await
 }
 
@@ -110,7 +130,7 @@ pub(super) async fn wait_until_unused(
             count => format!("There are {count} other sessions using the database."),
         };
         if started_at.elapsed() > DISCONNECT_TIMEOUT {
-            let name = cx.catalog().databases().name_of(database).to_owned();
+            let name = cx.shared.cluster.catalog().databases().name_of(database).to_owned();
             let message = format!("{noun} \"{name}\" is being accessed by other users");
             return Err(Error::new(ErrorKind::ObjectInUse, message).detail(detail));
         }

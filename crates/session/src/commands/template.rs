@@ -39,6 +39,10 @@ pub(super) async fn create_database(
     }
     // The name may have passed to another database before the lock was granted.
     let template = find_template()?;
+    if let Some(template) = template {
+        // Clients may have connected during the wait for the lock.
+        namespaces::wait_until_unused(cx, template, "source database", false).await?;
+    }
     let execution = Box::pin(namespaces::run_ddl(cx, statement, text)).await?;
     let Some(template) = template else { return Ok(execution) };
     let catalog = cx.catalog();

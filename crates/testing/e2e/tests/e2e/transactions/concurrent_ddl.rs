@@ -263,6 +263,24 @@ fn rewrite_survives_an_unrelated_refresh(Sessions { first, second, observer }: &
     });
 }
 
+fn database_ddl_waits_for_new_clients(Sessions { first, second, observer }: &mut Sessions, server: &dyn Server) {
+    let databases = "SELECT datname FROM pg_database ORDER BY 1";
+    run(first, "CREATE SCHEMA held");
+    run(second, "CREATE DATABASE used");
+    for statement in ["CREATE DATABASE duplicate TEMPLATE used", "DROP DATABASE used"] {
+        let before = rows(observer, databases);
+        run(first, "BEGIN; ALTER SCHEMA held RENAME TO locked");
+        thread::scope(|scope| {
+            scope.spawn(|| run(second, statement));
+            await_query_result(observer, "SELECT count(*) > 0 FROM pg_locks WHERE NOT granted", &["t"]);
+            let _client = Client::connect(server.address(), server.user(), "used").expect("should connect");
+            run(first, "ROLLBACK");
+            run(observer, "SELECT pg_sleep(0.3)");
+            assert_eq!(rows(observer, databases), before, "{statement}");
+        });
+    }
+}
+
 fn check_like_postgresql(first: &dyn Server, second: &dyn Server) -> Sessions {
     let mut sessions = Sessions::open(first, second);
     unrelated_ddl_does_not_wait(&mut sessions);
@@ -280,6 +298,7 @@ fn check_atoll(first: &dyn Server, second: &dyn Server) {
     old_snapshot_survives_unrelated_ddl(&mut sessions, second);
     rewrite_survives_an_unrelated_refresh(&mut sessions);
     layout_changes_find_private_tables(&mut sessions);
+    database_ddl_waits_for_new_clients(&mut sessions, second);
     losing_a_private_table_ends_the_session(&mut sessions);
 }
 
