@@ -12,7 +12,7 @@ use crate::ddl::services::subscription::{self as options, Options};
 use crate::privileges::check_superuser;
 use crate::services::subscriptions::{connect, connect_to, slot_of, store_connection, target};
 use crate::statement::StatementContext;
-use atoll_model::{CatalogCommand, DatabaseId, Error, ErrorKind, RelationId, Result};
+use atoll_model::{Catalog, CatalogCommand, DatabaseId, Error, ErrorKind, RelationId, Result};
 use atoll_ports::publisher::{Lsn, Publisher};
 use atoll_ports::session::{Execution, Notice};
 use atoll_query::subscriptions::{self, Progress, PublisherStatus, SubscribedTable, Subscription};
@@ -42,7 +42,7 @@ pub(crate) async fn run(
         let message = format!("cannot execute {tag} in a read-only transaction");
         return Err(Error::new(ErrorKind::ReadOnlyTransaction, message));
     }
-    match (action, find(cx, name)) {
+    match (action, find(&cx.catalog(), name)) {
         (SubscriptionAction::Create { .. }, Ok(_)) => {
             return Err(Error::new(ErrorKind::DuplicateObject, format!("subscription \"{name}\" already exists")));
         }
@@ -52,7 +52,7 @@ pub(crate) async fn run(
         (SubscriptionAction::Drop { if_exists: true }, Err(error)) => {
             cx.notice(Notice::new("NOTICE", "00000", format!("{error}, skipping")));
         }
-        (SubscriptionAction::Drop { .. }, id) => remove(cx, name, id?).await?,
+        (SubscriptionAction::Drop { .. }, Ok(_)) => remove(cx, name).await?,
         (_, id) => alter(cx, id?, action).await?,
     }
     Ok(done(tag))
@@ -71,8 +71,8 @@ pub(super) async fn check_database_is_unused(cx: &StatementContext, database: Da
     Ok(())
 }
 
-fn find(cx: &StatementContext, name: &str) -> Result<RelationId> {
-    let id = cx.catalog().table(subscriptions::table_name(name)).map(|table| table.id);
+fn find(catalog: &Catalog, name: &str) -> Result<RelationId> {
+    let id = catalog.table(subscriptions::table_name(name)).map(|table| table.id);
     id.ok_or_else(|| Error::new(ErrorKind::UndefinedObject, format!("subscription \"{name}\" does not exist")))
 }
 
@@ -108,7 +108,7 @@ async fn create(
     list_tables(cx, &*publisher, &mut subscription).await?;
     let command = CatalogCommand::CreateTable(Box::new(subscriptions::new_table(name)));
     change_catalog(cx, "CREATE SUBSCRIPTION", command).await?;
-    let id = find(cx, name)?;
+    let id = find(&cx.catalog(), name)?;
     subscriptions::write(&*cx.txn, id, &subscription).await?;
     subscriptions::write(&*cx.txn, id, &Progress::default()).await?;
     subscriptions::write(&*cx.txn, id, &PublisherStatus::default()).await?;
@@ -183,15 +183,16 @@ async fn detach_slot(cx: &StatementContext, subscription: &mut Subscription) -> 
     store_connection(&cx.shared, &slot, None).await
 }
 
-async fn remove(cx: &StatementContext, name: &str, id: RelationId) -> Result<()> {
-    let subscription = match subscriptions::read::<Subscription>(&*cx.shared.cluster, id).await {
-        Err(error) if error.kind() == ErrorKind::DataCorrupted => None,
-        stored => Some(stored?),
-    };
+async fn remove(cx: &StatementContext, name: &str) -> Result<()> {
     // This waits for the job's transactions on the table, and keeps it from creating the slot afterwards.
     let command = CatalogCommand::DropTable { name: subscriptions::table_name(name), cascade: false };
     change_catalog(cx, "DROP SUBSCRIPTION", command).await?;
-    let Some(subscription) = subscription else { return Ok(()) };
+    // The slot may have been detached during that wait. Other transactions can read the table until this one commits.
+    let id = find(&cx.shared.cluster.catalog(), name)?;
+    let subscription = match subscriptions::read::<Subscription>(&*cx.shared.cluster, id).await {
+        Err(error) if error.kind() == ErrorKind::DataCorrupted => return Ok(()),
+        stored => stored?,
+    };
     let Some(slot) = &subscription.slot else { return Ok(()) };
     let publisher = connect(&cx.shared, &subscription).await.map_err(|error| {
         error.context(format!("could not drop replication slot \"{slot}\"")).hint(

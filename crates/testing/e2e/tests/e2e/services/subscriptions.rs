@@ -387,9 +387,18 @@ fn only_superusers_manage_subscriptions_and_nobody_sees_the_password() -> io::Re
 
     postgres.crash();
     assert_eq!(expect_sql_error(&mut target, "DROP SUBSCRIPTION s").0, "08006");
-    run(&mut target, "ALTER SUBSCRIPTION s DISABLE");
-    run(&mut target, "ALTER SUBSCRIPTION s SET (slot_name = NONE)");
-    run(&mut target, "DROP SUBSCRIPTION s");
+    // DROP notices that the slot was detached while it waited.
+    let mut observer = connect(&atoll);
+    let waiters = "SELECT count(*) FROM pg_stat_activity WHERE wait_event_type = 'Lock' AND query ~ 'SUBSCRIPTION s'";
+    run(&mut target, "BEGIN; ALTER SUBSCRIPTION s DISABLE");
+    std::thread::scope(|scope| {
+        for (sql, count) in [("ALTER SUBSCRIPTION s SET (slot_name = NONE)", "1"), ("DROP SUBSCRIPTION s", "2")] {
+            let mut client = connect(&atoll);
+            scope.spawn(move || run(&mut client, sql));
+            await_query_result(&mut observer, waiters, &[count]);
+        }
+        run(&mut target, "COMMIT");
+    });
     run(&mut target, "DROP SUBSCRIPTION IF EXISTS s");
     assert_eq!(rows(&mut target, "SELECT count(*) FROM pg_subscription"), ["0"]);
     Ok(())
