@@ -73,6 +73,10 @@ pub(super) async fn check_enforced(cx: &StatementContext, step: &DdlStep) -> Res
         }
         cx.txn.begin_statement().await?;
     }
+    // Above READ COMMITTED, the violation may have been corrected since the snapshot.
+    for table in &tables(&cx.catalog(), locked_tables) {
+        cx.txn.check_sees_all_rows(table).await?;
+    }
     Err(error.clone())
 }
 

@@ -203,6 +203,20 @@ fn revoke_sees_a_grant_after_its_snapshot(Sessions { first, second, .. }: &mut S
     assert_eq!(rows(second, "SELECT has_table_privilege('bob', 'g', 'INSERT')"), ["f"]);
 }
 
+fn validation_reports_no_corrected_violation(Sessions { first, second, .. }: &mut Sessions) {
+    let begin = "BEGIN ISOLATION LEVEL REPEATABLE READ; TABLE signs";
+    let validate = "ALTER TABLE signs VALIDATE CONSTRAINT positive";
+    run(first, "CREATE TABLE signs AS SELECT -1 AS n");
+    run(first, "ALTER TABLE signs ADD CONSTRAINT positive CHECK (n > 0) NOT VALID");
+    run(first, begin);
+    assert_eq!(expect_sql_error(first, validate).0, "23514");
+    run(first, "ROLLBACK");
+    run(first, begin);
+    run(second, "UPDATE signs SET n = 1");
+    assert_eq!(expect_sql_error(first, validate).0, "40001");
+    run(first, "ROLLBACK");
+}
+
 fn losing_a_private_table_ends_the_session(Sessions { first, second, .. }: &mut Sessions) {
     run(second, "CREATE ROLE leaving; INSERT INTO g VALUES (1)");
     run(first, "SET ROLE leaving; CREATE TEMP TABLE g (n int); RESET ROLE");
@@ -295,6 +309,7 @@ fn check_atoll(first: &dyn Server, second: &dyn Server) {
     names_types_and_routines_are_locked(&mut sessions);
     private_tables_need_no_catalog_lock(&mut sessions);
     revoke_sees_a_grant_after_its_snapshot(&mut sessions);
+    validation_reports_no_corrected_violation(&mut sessions);
     old_snapshot_survives_unrelated_ddl(&mut sessions, second);
     rewrite_survives_an_unrelated_refresh(&mut sessions);
     layout_changes_find_private_tables(&mut sessions);
