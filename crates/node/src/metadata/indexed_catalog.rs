@@ -1,7 +1,8 @@
 //! A catalog with the lookups that the write path needs for every row.
 
+use crate::rows::references::Padding;
 pub(crate) use atoll_model::Dependents;
-use atoll_model::{Catalog, Lookups, Table};
+use atoll_model::{Catalog, ForeignKey, Fragmentation, Lookups, Table};
 use std::ops::Deref;
 use std::sync::Arc;
 
@@ -27,9 +28,23 @@ impl IndexedCatalog {
     pub(crate) fn is_co_located_key(&self, child: &Table, foreign_key: usize) -> bool {
         let Some(child) = self.tables().get(&child.id) else { return false };
         let Some(key) = child.foreign_keys.get(foreign_key) else { return false };
-        self.tables()
-            .get(&key.parent)
-            .is_some_and(|parent| self.placement().is_foreign_key_co_located(child, parent, key))
+        let Some(parent) = self.tables().get(&key.parent) else { return false };
+        if !self.placement().is_foreign_key_co_located(child, parent, key) {
+            return false;
+        }
+        let padding = Padding::of_key(child, key, parent);
+        let is_stored_with_parent = match child.fragmentation {
+            Fragmentation::Derived { parent, direct: false, .. } => parent == key.parent,
+            _ => false,
+        };
+        if !padding.is_ignored() || is_stored_with_parent {
+            return true;
+        }
+        // Trailing spaces can place a row in another fragment than its parent, so only the other columns count.
+        let columns = padding.exact_columns(&key.columns);
+        let parent_columns = padding.exact_columns(&key.parent_columns);
+        let exact = ForeignKey { columns, parent_columns, ..key.clone() };
+        self.placement().is_foreign_key_co_located(child, parent, &exact)
     }
 
     pub(crate) fn children(&self, parent: &Table) -> Option<&Dependents> {

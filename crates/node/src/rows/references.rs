@@ -1,17 +1,101 @@
 //! Values that pass between a referencing and a referenced column. The two columns represent a value differently if
-//! they have different numeric types, or if their types differ and one of them is exact.
+//! they have different numeric types, or if their types differ and one of them is exact. As in PostgreSQL, the type of
+//! the referenced column decides whether trailing spaces count: see [`Padding`].
 //!
 //! Invariant: a conversion returns an equal value or nothing. It never rounds.
 
-use atoll_model::{ColumnId, ExactType, Result, SqlType, Table, Value, text};
+use atoll_model::{ColumnId, ExactType, ForeignKey, Result, SqlType, Table, Value, text};
 use std::borrow::Cow;
 
-/// Returns the value of type `to` that equals a value of the other column, if there is one.
+/// The columns of a foreign key in which trailing spaces are ignored, because a `text` or `varchar` column references a
+/// `char` column. Several stored values of such a column reference the same row.
+#[derive(Clone, Copy)]
+pub(crate) struct Padding {
+    /// One bit for each position in the key, which has at most 32 columns.
+    ignored: u64,
+}
+
+impl Padding {
+    pub(crate) fn of_key(child: &Table, key: &ForeignKey, parent: &Table) -> Self {
+        Padding::of_columns(child, key.compared_columns(), parent, key.compared_parent_columns())
+    }
+
+    pub(crate) fn of_columns(child: &Table, columns: &[ColumnId], parent: &Table, referenced: &[ColumnId]) -> Self {
+        let mut ignored: u64 = 0;
+        for (number, (own, other)) in columns.iter().zip(referenced).enumerate() {
+            if matches!(type_of(parent, *other), Some(SqlType::Char(_)))
+                && matches!(type_of(child, *own), Some(SqlType::Text | SqlType::Varchar(_)))
+            {
+                ignored |= 1 << number;
+            }
+        }
+        Padding { ignored }
+    }
+
+    /// Returns true if any column ignores trailing spaces.
+    pub(crate) fn is_ignored(self) -> bool {
+        self.ignored != 0
+    }
+
+    pub(crate) fn is_ignored_in(self, number: usize) -> bool {
+        self.ignored & (1 << number) != 0
+    }
+
+    /// Given one item for each column of the key, returns those of the columns that do not ignore trailing spaces.
+    pub(crate) fn exact_columns<T: Clone>(self, items: &[T]) -> Vec<T> {
+        items
+            .iter()
+            .enumerate()
+            .filter(|(number, _)| !self.is_ignored_in(*number))
+            .map(|(_, own)| own.clone())
+            .collect()
+    }
+
+    /// Removes the ignored spaces from the values of the key's columns.
+    pub(crate) fn trim(self, values: &mut [Value]) {
+        for (number, value) in values.iter_mut().enumerate() {
+            if let Value::Text(string) = value
+                && self.is_ignored_in(number)
+            {
+                let length = unpadded(string).len();
+                string.truncate(length);
+            }
+        }
+    }
+
+    /// Returns true if the key finds two lists of values equal. Each may come from either of its tables.
+    pub(crate) fn matches<'v>(self, own: impl IntoIterator<Item = &'v Value>, other: &[Value]) -> bool {
+        own.into_iter().zip(other).enumerate().all(|(number, pair)| match pair {
+            (Value::Text(a), Value::Text(b)) if self.is_ignored_in(number) => unpadded(a) == unpadded(b),
+            (a, b) => are_equal(a, b),
+        })
+    }
+}
+
+fn type_of(table: &Table, column: ColumnId) -> Option<&SqlType> {
+    table.position(column).map(|position| &table.columns[position].ty)
+}
+
+fn unpadded(string: &str) -> &str {
+    string.trim_end_matches(' ')
+}
+
+/// Returns false if no value of type `ty` references `value`, although [`convert`] returns one. Trailing spaces count
+/// in a referenced `text` column, and a `char` column has none.
+pub(crate) fn can_be_referenced(value: &Value, ty: &SqlType) -> bool {
+    !matches!((value, ty), (Value::Text(string), SqlType::Char(_)) if string.ends_with(' '))
+}
+
+/// Returns the value of type `to` that equals a value of the other column, if there is one. The type `char` ignores
+/// trailing spaces.
 pub(crate) fn convert<'v>(value: &'v Value, to: &SqlType) -> Option<Cow<'v, Value>> {
     if let Some((digits, scale)) = as_decimal(value) {
         return convert_number(digits, scale, to).map(Cow::Owned);
     }
     let from = match (value, to) {
+        (Value::Text(string), SqlType::Char(_)) if string.ends_with(' ') => {
+            return Some(Cow::Owned(Value::Text(unpadded(string).to_owned())));
+        }
         (Value::Exact(exact), SqlType::Exact(ty)) if exact.ty() == ty => return Some(Cow::Borrowed(value)),
         (Value::Exact(exact), SqlType::Int2 | SqlType::Int4 | SqlType::Int8) => {
             let whole = value.convert_exact(&SqlType::Exact(exact.ty().clone()), &SqlType::Numeric(Some((38, 0))))?;
@@ -80,11 +164,11 @@ pub(crate) fn convert_all<'v>(
     columns: &[ColumnId],
 ) -> Option<Vec<Value>> {
     let pairs = values.into_iter().zip(columns);
-    pairs.map(|(value, id)| convert(value, &table.columns[table.position(*id)?].ty).map(Cow::into_owned)).collect()
+    pairs.map(|(value, id)| convert(value, type_of(table, *id)?).map(Cow::into_owned)).collect()
 }
 
-/// Returns true if the values of the two columns are equal.
-pub(crate) fn are_equal(a: &Value, b: &Value) -> bool {
+/// Returns true if the values of the two columns are equal. Trailing spaces count.
+fn are_equal(a: &Value, b: &Value) -> bool {
     match (a, b) {
         (value @ Value::Exact(exact), other) | (other, value @ Value::Exact(exact)) => {
             convert(other, &SqlType::Exact(exact.ty().clone())).is_some_and(|other| other.matches(value))

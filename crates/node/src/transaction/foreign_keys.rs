@@ -8,7 +8,7 @@ use atoll_ports::site::{Branch, KeyRange, Replica, ScanRequest};
 use futures::TryStreamExt;
 use std::ops::Bound;
 
-use crate::rows::references;
+use crate::rows::references::{self, Padding};
 use crate::rows::{self, Describe, Key};
 
 pub(super) const SCAN_BATCH_ROWS: usize = 1024;
@@ -117,33 +117,61 @@ impl CoveringIndex {
     pub(super) fn prefix(&self, values: &[Value]) -> Vec<Value> {
         self.permutation.iter().map(|at| values[*at].clone()).collect()
     }
+
+    /// Returns disjoint ranges that include all entries with the foreign key's values, which must be trimmed. Each
+    /// column that ignores trailing spaces adds the range of the entries in which it is the first to have any.
+    fn ranges(&self, values: &[Value], padding: Padding) -> Vec<KeyRange> {
+        let prefix = self.prefix(values);
+        let mut ranges = vec![];
+        for (at, value) in prefix.iter().enumerate() {
+            if let Value::Text(string) = value
+                && padding.is_ignored_in(self.permutation[at])
+            {
+                // Strings sort by their bytes, and `!` follows the space.
+                let lower = Bound::Included(vec![Value::Text(format!("{string} "))]);
+                let upper = Bound::Excluded(vec![Value::Text(format!("{string}!"))]);
+                ranges.push(KeyRange { lower, upper }.with_prefix(&prefix[..at]));
+            }
+        }
+        ranges.insert(0, KeyRange::prefix(prefix));
+        ranges
+    }
 }
 
 /// Receives the primary key of a row, and returns false to end the search.
 pub(super) type KeySink<'a> = &'a mut (dyn FnMut(Key) -> Result<bool> + Send);
 
 /// Visits the primary keys of a replica's rows that have the given values. Uses the primary key or an index if one
-/// starts with those columns. The values may come from the other side of a foreign key.
+/// starts with those columns. The values may come from the other side of a foreign key. Returns false if the sink
+/// has ended the search.
 pub(super) async fn visit_matching_keys(
     branch: &dyn Branch,
     replica: &Replica,
     positions: &[usize],
     columns: &[ColumnId],
     values: &[Value],
+    padding: Padding,
     sink: KeySink<'_>,
-) -> Result<()> {
+) -> Result<bool> {
     let table = &replica.table;
-    let Some(stored) = references::convert_all(values, table, columns) else { return Ok(()) };
+    let Some(mut stored) = references::convert_all(values, table, columns) else { return Ok(true) };
+    padding.trim(&mut stored);
     let is_searchable = values.iter().zip(positions).all(|(v, p)| references::is_searchable(v, &table.columns[*p].ty));
-    let (index, range) = match CoveringIndex::for_columns(table, columns).filter(|_| is_searchable) {
-        Some(covering) => (covering.index, KeyRange::prefix(covering.prefix(&stored))),
-        None => (None, KeyRange::ALL),
+    let (index, ranges) = match CoveringIndex::for_columns(table, columns).filter(|_| is_searchable) {
+        Some(covering) => (covering.index, covering.ranges(&stored, padding)),
+        None => (None, vec![KeyRange::ALL]),
     };
-    let matches = |own: &[Value]| own.iter().zip(values).all(|(a, b)| references::are_equal(a, b));
-    visit_keys(branch, replica, positions, (index, range), &matches, sink).await
+    let matches = |own: &[Value]| padding.matches(own, values);
+    for range in ranges {
+        if !visit_keys(branch, replica, positions, (index, range), &matches, &mut *sink).await? {
+            return Ok(false);
+        }
+    }
+    Ok(true)
 }
 
-/// Visits the primary keys of the rows in a range whose values at `positions` match.
+/// Visits the primary keys of the rows in a range whose values at `positions` match. Returns false if the sink has
+/// ended the search.
 pub(super) async fn visit_keys(
     branch: &dyn Branch,
     replica: &Replica,
@@ -151,7 +179,7 @@ pub(super) async fn visit_keys(
     (index, range): (Option<IndexId>, KeyRange),
     matches: &(dyn Fn(&[Value]) -> bool + Sync),
     sink: KeySink<'_>,
-) -> Result<()> {
+) -> Result<bool> {
     let table = &replica.table;
     let subject = Subject::of_scan(table.id, index, range.lower != Bound::Unbounded);
     counters::add_scans(table.name.schema(), subject, 1, 0);
@@ -171,7 +199,7 @@ pub(super) async fn visit_keys(
         counters::add_scans(table.name.schema(), subject, 0, batch.num_rows() as u64);
         for mut row in rows::from_batch(&batch, &types)? {
             if matches(&row.split_off(key.len())) && !sink(row)? {
-                return Ok(());
+                return Ok(false);
             }
         }
         // The scan of an embedded site never waits, so nothing else would let the statement be cancelled.
@@ -179,5 +207,5 @@ pub(super) async fn visit_keys(
             tokio::task::yield_now().await;
         }
     }
-    Ok(())
+    Ok(true)
 }

@@ -8,12 +8,12 @@
 use super::branches::Branches;
 use super::catalog::CatalogView;
 use super::foreign_keys::missing_parent_error;
-use crate::rows::references;
+use crate::rows::references::{self, Padding};
 use crate::rows::{Describe, identical_rows};
 use crate::sites::route;
 use atoll_model::{
-    ColumnId, ColumnMask, Domain, Error, ErrorKind, Fragmentation, IndexId, RelationId, Result, RowPlacement, Table,
-    Value, hash_values, probes,
+    ColumnId, ColumnMask, Domain, Error, ErrorKind, ForeignKey, Fragmentation, IndexId, RelationId, Result,
+    RowPlacement, Table, Value, hash_values, probes,
 };
 use atoll_ports::rare_mutex::RareMutex;
 use atoll_ports::site::{LockMode, RowChange};
@@ -272,6 +272,21 @@ pub(super) fn fragments_by_region(table: &Table, columns: &[ColumnId], values: &
     let domains = columns.iter().zip(values).map(|(column, value)| (*column, Domain::Values(vec![value])));
     let positions = table.reduce(&domains.collect::<Vec<_>>());
     positions.first().zip(positions.last()).map_or(all, |(first, last)| *first..last + 1)
+}
+
+/// Like [`fragments_by_region`], for the rows of `child` that reference these values.
+pub(super) fn fragments_of_children(
+    child: &Table,
+    key: &ForeignKey,
+    padding: Padding,
+    values: &[Value],
+) -> Range<usize> {
+    let columns = key.compared_columns();
+    if padding.is_ignored() {
+        fragments_by_region(child, &padding.exact_columns(columns), &padding.exact_columns(values))
+    } else {
+        fragments_by_region(child, columns, values)
+    }
 }
 
 /// Returns a row that has only the values of a fragment-local unique index, which are enough to place it. Returns

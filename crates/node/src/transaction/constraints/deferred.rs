@@ -11,11 +11,12 @@
 use super::exclusion::{ConflictSearch, NewRow};
 use super::records::{KeyWithTables, UncheckedRow, UncheckedRowCodec, Violation, ViolationCodec};
 use crate::rows::Key;
+use crate::rows::references::Padding;
 use crate::sites::route;
 use crate::transaction::branches::Branches;
 use crate::transaction::catalog::CatalogView;
 use crate::transaction::foreign_keys::{ParentIndex, visit_matching_keys};
-use crate::transaction::placement::{MAX_CONCURRENT_LOOKUPS, Placement, fragments_by_region};
+use crate::transaction::placement::{MAX_CONCURRENT_LOOKUPS, Placement, fragments_of_children};
 use crate::transaction::row_locks::RowLockSource;
 use crate::transaction::statement::Statements;
 use atoll_model::{
@@ -312,7 +313,7 @@ impl DeferredChecks<'_> {
         let Some(child) = child else { return Ok(()) };
         let Some(key) = child.foreign_keys.iter().find(|key| key.name == *name) else { return Ok(()) };
         let Some(parent) = catalog.tables().get(&key.parent) else { return Ok(()) };
-        if !self.has_parent(parent, key, values).await? && self.has_child(child, key, values).await? {
+        if !self.has_parent(parent, key, values).await? && self.has_child(child, key, parent, values).await? {
             return Err(violation.error((&**child, key, &**parent)));
         }
         Ok(())
@@ -326,11 +327,12 @@ impl DeferredChecks<'_> {
         Ok(self.placement.locked_parent(parent, parent_index.index, &values, fragments.into_iter()).await?.is_some())
     }
 
-    async fn has_child(&self, child: &Arc<Table>, key: &ForeignKey, values: &[Value]) -> Result<bool> {
+    async fn has_child(&self, child: &Arc<Table>, key: &ForeignKey, parent: &Table, values: &[Value]) -> Result<bool> {
+        let padding = Padding::of_key(child, key, parent);
         let fragments = child
             .constrained_fragments(&key.name)
-            .unwrap_or_else(|| fragments_by_region(child, key.compared_columns(), values));
-        self.has_row(child, fragments, key.compared_columns(), values).await
+            .unwrap_or_else(|| fragments_of_children(child, key, padding, values));
+        self.has_row(child, fragments, key.compared_columns(), values, padding).await
     }
 
     /// Returns true if a row's parent does not exist yet and the constraint is deferred. Takes no lock, so that other
@@ -346,7 +348,9 @@ impl DeferredChecks<'_> {
         if !self.deferred_state.lock().modes.is_deferred(child.id, key) {
             return Ok(false);
         }
-        Ok(!self.has_row(parent, fragments.iter().copied(), key.compared_parent_columns(), values).await?)
+        let padding = Padding::of_key(child, key, parent);
+        let columns = key.compared_parent_columns();
+        Ok(!Box::pin(self.has_row(parent, fragments.iter().copied(), columns, values, padding)).await?)
     }
 
     async fn has_row(
@@ -355,18 +359,14 @@ impl DeferredChecks<'_> {
         fragments: impl Iterator<Item = usize>,
         columns: &[ColumnId],
         values: &[Value],
+        padding: Padding,
     ) -> Result<bool> {
         let positions: Vec<usize> = columns.iter().filter_map(|column| table.position(*column)).collect();
         for fragment_index in fragments {
             let replica = route::first_replica(table, fragment_index)?;
             let branch = self.branches.branch_at(replica.site).await?;
-            let mut is_found = false;
-            let mut sink = |_: Key| -> Result<bool> {
-                is_found = true;
-                Ok(false)
-            };
-            visit_matching_keys(&*branch, &replica, &positions, columns, values, &mut sink).await?;
-            if is_found {
+            let mut stop = |_: Key| -> Result<bool> { Ok(false) };
+            if !visit_matching_keys(&*branch, &replica, &positions, columns, values, padding, &mut stop).await? {
                 return Ok(true);
             }
         }

@@ -14,10 +14,11 @@ use super::Writer;
 use super::cascade_order::{is_order_irrelevant, vacating_order};
 use super::child_rows::{Child, ChildRows};
 use super::children::{ChildKeys, ChildQuery, ChildSearch, LostValues, max_set_rows};
-use crate::rows::{self, references};
+use crate::rows;
+use crate::rows::references::{self, Padding};
 use crate::transaction::constraints::records::Violation;
 use crate::transaction::foreign_keys::ParentIndex;
-use crate::transaction::placement::{PlacedChange, fragments_by_region};
+use crate::transaction::placement::{PlacedChange, fragments_by_region, fragments_of_children};
 use atoll_model::{
     ColumnId, ColumnMask, DetailValues, Error, ErrorKind, ForeignKey, Fragmentation, ReferentialAction, Result, Row,
     Table, Value, probes,
@@ -36,12 +37,13 @@ struct Reference<'a> {
     parent: &'a Arc<Table>,
     child: &'a Arc<Table>,
     key: &'a ForeignKey,
+    padding: Padding,
     is_co_located: bool,
 }
 
 impl Reference<'_> {
     fn query(&self, needed: ColumnMask) -> ChildQuery<'_> {
-        ChildQuery { child: self.child, columns: self.key.compared_columns(), needed }
+        ChildQuery { child: self.child, columns: self.key.compared_columns(), padding: self.padding, needed }
     }
 
     /// Returns true if a change of the referencing columns can give a row another key or fragment.
@@ -54,12 +56,12 @@ impl Reference<'_> {
 
     /// Returns the referenced values that a change removes from a parent row, if any.
     fn lost_values(&self, parent_change: &ParentChange) -> Option<LostValues> {
-        let Reference { parent, child, key, is_co_located } = *self;
+        let Reference { parent, child, key, padding, is_co_located } = *self;
         let values = removed_values(parent, key, parent_change)?;
         let parent_fragment = moved_to(parent, child, parent_change).unwrap_or(parent_change.from);
         let only =
             child.constrained_fragments(&key.name).or(is_co_located.then_some(parent_fragment..parent_fragment + 1));
-        let fragments = only.unwrap_or_else(|| fragments_by_region(child, key.compared_columns(), &values));
+        let fragments = only.unwrap_or_else(|| fragments_of_children(child, key, padding, &values));
         let locked_in = if is_co_located {
             parent_change.from..parent_change.from + 1
         } else {
@@ -155,7 +157,8 @@ impl<'a> Cascades<'a> {
             let Some(key) = child.foreign_keys.get(*key_index) else { continue };
             if !self.writer.skips_foreign_keys(&table, child) {
                 let is_co_located = definitions.is_co_located_key(child, *key_index);
-                references.push(Reference { parent: &table, child, key, is_co_located });
+                let padding = Padding::of_key(child, key, &table);
+                references.push(Reference { parent: &table, child, key, padding, is_co_located });
             }
         }
         // The result must not depend on the fragments of the deleted rows, so they are handled in key order.
@@ -271,7 +274,7 @@ impl<'a> Cascades<'a> {
         parent_change: &ParentChange,
         values: &[Value],
     ) -> Result<()> {
-        let Reference { parent: table, child, key, is_co_located } = *reference;
+        let Reference { parent: table, child, key, is_co_located, .. } = *reference;
         let restricts =
             if parent_change.new.is_some() { key.options.restricts_update } else { key.options.restricts_delete };
         let restricts = restricts && !self.skips_actions();
@@ -326,7 +329,8 @@ impl<'a> Cascades<'a> {
             });
         }
         let columns = [column];
-        let query = ChildQuery { child, columns: &columns, needed: ColumnMask::ALL };
+        let padding = Padding::of_columns(child, &columns, table, &[parent_column]);
+        let query = ChildQuery { child, columns: &columns, padding, needed: ColumnMask::ALL };
         let writer = self.writer;
         let keys = search.all(query, &lost).await?;
         let mut children = ChildRows::new(&writer.row_locks, query, &lost, keys, LockMode::Exclusive);
