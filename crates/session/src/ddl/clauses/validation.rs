@@ -4,11 +4,11 @@
 
 use crate::ddl::names::column_names;
 use crate::ddl::{Binder, DdlStep, Validated, table_name};
-use atoll_model::{Catalog, Error, ErrorKind, ForeignKey, RelationName, Result, Table, Zone};
+use atoll_model::{Catalog, Error, ErrorKind, ForeignKey, RelationName, Result, SqlType, Table, Zone};
 use atoll_query::access::Identity;
 use atoll_query::names::PUBLIC;
 use atoll_query::schema;
-use atoll_sql::syntax::tree::{Alias, Expr, ExprKind, FromItem, Query};
+use atoll_sql::syntax::tree::{Alias, Expr, ExprKind, FromItem, Query, TypeName};
 use atoll_sql::syntax::{build, parse_expression};
 
 /// Returns `identity` with the search path of stored SQL text.
@@ -108,6 +108,34 @@ pub(crate) fn constraint(catalog: &Catalog, table: &Table, name: &str, role: &st
     Ok(key.and_then(|key| Some(foreign_key(catalog, table, &rows, catalog.tables().get(&key.parent)?, key))))
 }
 
+/// Returns the condition that a row of `child` references a row of `parent`. Each table comes with its alias.
+pub(crate) fn reference_condition(
+    catalog: &Catalog,
+    (child, child_alias): (&Table, &str),
+    (parent, parent_alias): (&Table, &str),
+    key: &ForeignKey,
+) -> Expr {
+    build::and(key.columns.iter().zip(&key.parent_columns).filter_map(|(own, referenced)| {
+        let own = &child.columns[child.position(*own)?];
+        let referenced = &parent.columns[parent.position(*referenced)?];
+        let value = build::qualified_column(child_alias, &own.name);
+        // The referenced type decides whether trailing spaces count, but `=` alone would choose the other type here.
+        // They always count if the key compares stored sort keys.
+        let value = match (&own.ty, &referenced.ty) {
+            (SqlType::Text, SqlType::Char(_)) if !catalog.objects().needs_sort_key(own) => cast(value, "bpchar"),
+            (SqlType::Char(_), SqlType::Varchar(_)) => cast(value, "text"),
+            _ => value,
+        };
+        Some(build::binary(build::qualified_column(parent_alias, &referenced.name), "=", value))
+    }))
+}
+
+fn cast(operand: Expr, builtin_type: &str) -> Expr {
+    let name = build::qualified_name("pg_catalog", builtin_type);
+    let target = TypeName { name, modifiers: vec![], array_bounds: vec![], set_of: false };
+    ExprKind::Cast { operand: Box::new(operand), target: Box::new(target) }.into()
+}
+
 /// `rows` is the name of `child`, or of the only fragment to which the key applies.
 pub(crate) fn foreign_key(
     catalog: &Catalog,
@@ -117,10 +145,9 @@ pub(crate) fn foreign_key(
     key: &ForeignKey,
 ) -> DdlStep {
     let own = || column_names(child, &key.columns).into_iter().map(|name| build::qualified_column("child", &name));
-    let pairs = column_names(parent, &key.parent_columns).into_iter().zip(own());
-    let matches = pairs.map(|(name, own)| build::binary(build::qualified_column("parent", &name), "=", own));
+    let is_parent = reference_condition(catalog, (child, "child"), (parent, "parent"), key);
     let from = build::aliased_table(table_name(catalog, &parent.name), "parent");
-    let has_parent = build::exists(build::select([build::integer(1)], from, Some(build::and(matches))));
+    let has_parent = build::exists(build::select([build::integer(1)], from, Some(is_parent)));
     let present = own().map(build::is_not_null);
     let has_key = if key.options.match_full { ExprKind::Or(present.collect()).into() } else { build::and(present) };
     let is_orphan = build::and([has_key, build::not(has_parent)]);

@@ -285,12 +285,9 @@ pub(super) fn check_unreferenced(
 ) -> DdlStep {
     const ALIAS: &str = "atoll.partition";
     let rows = child.name.sibling(child.partition_member(&key.name).map_or(child.name.as_str(), |own| &own.fragment));
-    let pairs = column_names(table, &key.parent_columns).into_iter().zip(column_names(child, &key.columns));
-    let matches = pairs.map(|(referenced, own)| {
-        build::binary(build::qualified_column(ALIAS, &referenced), "=", build::qualified_column(rows.as_str(), &own))
-    });
+    let is_parent = validation::reference_condition(catalog, (child, rows.as_str()), (table, ALIAS), key);
     let from = build::aliased_table(table_name(catalog, name), ALIAS);
-    let is_referenced = build::exists(build::select([build::integer(1)], from, Some(build::and(matches))));
+    let is_referenced = build::exists(build::select([build::integer(1)], from, Some(is_parent)));
     validation::no_rows(catalog, &rows, Some(is_referenced), error)
 }
 
