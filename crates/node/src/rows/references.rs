@@ -126,6 +126,8 @@ pub(crate) fn assign(value: &Value, from: &SqlType, to: &SqlType) -> Result<Opti
     if value.is_null() || from == to || !(has_limit || keeps_scale) {
         return Ok(convert(value, to).map(Cow::into_owned));
     }
+    // The output of `char` is padded, but a cast removes those spaces.
+    let from = if matches!(from, SqlType::Char(_)) { &SqlType::Text } else { from };
     let assigned = text::parse(to, &text::to_text(from, value))?;
     Ok(are_equal(&assigned, value).then_some(assigned))
 }
