@@ -8,7 +8,7 @@ use atoll_model::{ColumnId, ExactType, ForeignKey, Result, SqlType, Table, Value
 use std::borrow::Cow;
 
 /// The columns of a foreign key in which trailing spaces are ignored, because a `text` or `varchar` column references a
-/// `char` column. Several stored values of such a column reference the same row.
+/// `char` column, or likewise for arrays. Several stored values of such a column reference the same row.
 #[derive(Clone, Copy)]
 pub(crate) struct Padding {
     /// One bit for each position in the key, which has at most 32 columns.
@@ -23,8 +23,8 @@ impl Padding {
     pub(crate) fn of_columns(child: &Table, columns: &[ColumnId], parent: &Table, referenced: &[ColumnId]) -> Self {
         let mut ignored: u64 = 0;
         for (number, (own, other)) in columns.iter().zip(referenced).enumerate() {
-            if matches!(type_of(parent, *other), Some(SqlType::Char(_)))
-                && matches!(type_of(child, *own), Some(SqlType::Text | SqlType::Varchar(_)))
+            if type_of(parent, *other).is_some_and(is_char)
+                && matches!(type_of(child, *own).map(element_type), Some(SqlType::Text | SqlType::Varchar(_)))
             {
                 ignored |= 1 << number;
             }
@@ -67,13 +67,26 @@ impl Padding {
     pub(crate) fn matches<'v>(self, own: impl IntoIterator<Item = &'v Value>, other: &[Value]) -> bool {
         own.into_iter().zip(other).enumerate().all(|(number, pair)| match pair {
             (Value::Text(a), Value::Text(b)) if self.is_ignored_in(number) => unpadded(a) == unpadded(b),
-            (a, b) => are_equal(a, b),
+            // Only the conversion to the referenced type ignores the spaces in an array.
+            (a, b) => are_equal(a, b) || (self.is_ignored_in(number) && are_equal(b, a)),
         })
     }
 }
 
 fn type_of(table: &Table, column: ColumnId) -> Option<&SqlType> {
     table.position(column).map(|position| &table.columns[position].ty)
+}
+
+/// Returns the type of an exact array's elements, or any other type itself.
+fn element_type(ty: &SqlType) -> &SqlType {
+    match ty {
+        SqlType::Exact(ExactType::Array(element)) => element,
+        other => other,
+    }
+}
+
+fn is_char(ty: &SqlType) -> bool {
+    matches!(element_type(ty), SqlType::Char(_))
 }
 
 fn unpadded(string: &str) -> &str {
@@ -183,10 +196,13 @@ fn are_equal(a: &Value, b: &Value) -> bool {
 }
 
 /// Returns true if an index on a column of type `ty` finds all values that equal `value`. Base types and MySQL sites index
-/// `jsonb` by its text, and so have separate entries for `1` and `1.0`.
+/// `jsonb` by its text, and so have separate entries for `1` and `1.0`. An array of `char` equals several of `text`.
 pub(crate) fn is_searchable(value: &Value, ty: &SqlType) -> bool {
     let Value::Exact(exact) = value else { return true };
     let own = SqlType::Exact(exact.ty().clone());
+    if is_char(&own) && !is_char(ty) {
+        return false;
+    }
     let has_one_text = own == *ty && !exact.text().contains(|c: char| c.is_ascii_digit());
     has_one_text || ![SqlType::Jsonb, SqlType::Array(Box::new(SqlType::Jsonb))].contains(&own.base())
 }
