@@ -51,7 +51,7 @@ impl NewRow {
             |old: &Row| positions.iter().chain(&table.placement_positions()).all(|at| old[*at] == new[*at]);
         let may_move_with_parent = matches!(table.fragmentation, Fragmentation::Derived { .. });
         if !exclusion.applies_to(new)
-            || old.is_some_and(|old| is_unchanged(old) && !(may_move_with_parent && old == new))
+            || old.is_some_and(|old| is_unchanged(old) && !(may_move_with_parent && rows::identical_rows(old, new)))
         {
             return None;
         }
@@ -245,8 +245,9 @@ impl ConflictSearch<'_> {
     }
 
     fn conflicts(&self, new: &NewRow, stored: &Row, key: &[usize]) -> bool {
-        self.exclusion.conflicts(&new.values, stored)
-            && (new.fragment.is_none() || key.iter().any(|at| new.values[*at] != stored[*at]))
+        // The row may since have got an equal key in another form, such as `1.0` for `1`.
+        let is_equal = |at: &usize| new.values[*at].is_same_as(&stored[*at]) || new.values[*at].matches(&stored[*at]);
+        self.exclusion.conflicts(&new.values, stored) && (new.fragment.is_none() || !key.iter().all(is_equal))
     }
 
     /// Compares the latest versions of a suspect and of a group's rows.

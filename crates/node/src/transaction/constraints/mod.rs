@@ -123,7 +123,7 @@ impl<'t> PendingChecks<'t> {
             rows.push(row);
             let mut visible = (0..new.len()).filter(|at| !self.table.columns[*at].hidden);
             self.builds_index |=
-                old.is_some_and(|old| !exclusion.applies_to(old) && visible.all(|at| old[at] == new[at]));
+                old.is_some_and(|old| !exclusion.applies_to(old) && visible.all(|at| old[at].is_same_as(&new[at])));
         }
         for (constraint, index) in self.indexes.iter().enumerate() {
             let is_indexed = |row: &&Row| index.invalid.is_none_or(|own| !own.is_pending(self.table, row));
