@@ -188,7 +188,7 @@ fn substitute(ty: &Type) -> Option<ColumnType> {
     let stored = match element.unwrap_or(ty.id).info().name {
         _ if ty.user.is_some() || native_type(ty).is_some() => return None,
         "oid" | "xid" => SqlType::Int8,
-        "bpchar" | "char" | "name" | "aclitem" | "pg_node_tree" | "int2vector" | "oidvector" => SqlType::Text,
+        "char" | "name" | "aclitem" | "pg_node_tree" | "int2vector" | "oidvector" => SqlType::Text,
         name => (name.starts_with("reg") && !datums::is_readable(ty)).then_some(SqlType::Text)?,
     };
     ColumnType::plain(&if element.is_some() { array_of(&stored) } else { stored }).ok()
