@@ -8,7 +8,7 @@ use super::ownership::{name_of, owns};
 use super::{Binder, endpoint_name, plain_name, routine, undefined_table};
 use atoll_model::{
     AuxiliaryKind, Catalog, Error, ErrorKind, NamedObject, ObjectId, RelationId, RelationName, Result, RoutineKind,
-    Securable, TypeKind,
+    Securable, Table, TypeKind,
 };
 use atoll_query::routines;
 use atoll_sql::syntax::quote_identifier;
@@ -47,13 +47,16 @@ pub(super) fn resolve(binder: &Binder<'_>, kind: ObjectKind, name: &ObjectName) 
             part(binder.catalog, kind, resolve_type(binder, ObjectKind::Domain, parent)?, name)
         }
         ObjectName::Member { name, parent, .. }
-            if kind != ObjectKind::Constraint
-                && let ObjectId::Fragment(table, fragment) = relation(binder, parent)? =>
+            if let ObjectId::Fragment(table, fragment) = relation(binder, parent)? =>
         {
-            if kind != ObjectKind::Trigger {
-                return Err(Error::unsupported("a fragment has no policies of its own").hint("Name its table instead."));
+            match kind {
+                ObjectKind::Constraint => constraint(binder.catalog, table, Some(fragment.as_str()), name),
+                ObjectKind::Trigger => partition_trigger(binder.catalog, table, &fragment, name),
+                _ => Err(Error::unsupported("a fragment has no policies of its own").hint("Name its table instead.")),
             }
-            partition_trigger(binder.catalog, table, &fragment, name)
+        }
+        ObjectName::Member { name, parent, .. } if kind == ObjectKind::Constraint => {
+            constraint(binder.catalog, relation_id(binder, parent)?, None, name)
         }
         ObjectName::Member { name, parent, .. } => part(binder.catalog, kind, relation_id(binder, parent)?, name),
         ObjectName::Endpoint(name) => {
@@ -167,7 +170,10 @@ pub(crate) fn targets(binder: &Binder<'_>, statement: &Statement) -> Vec<ObjectI
     let renamed_part = |object: ObjectId| match (statement, object.root()) {
         (Statement::AlterObject(alter), Some(id)) => match &alter.action {
             ObjectAction::RenameColumn { from, .. } => column(binder.catalog, id, from),
-            ObjectAction::RenameConstraint { from, .. } => part(binder.catalog, ObjectKind::Constraint, id, from),
+            ObjectAction::RenameConstraint { from, .. } => {
+                let fragment = if let ObjectId::Fragment(_, name) = &object { Some(name.as_str()) } else { None };
+                constraint(binder.catalog, id, fragment, from)
+            }
             _ => Ok(object),
         },
         _ => Ok(object),
@@ -196,8 +202,45 @@ fn partition_trigger(catalog: &Catalog, table: RelationId, fragment: &str, name:
     Err(Error::new(kind, format!("trigger \"{name}\" for table \"{fragment}\" {problem}")))
 }
 
+/// Looks up a constraint of a fragment, or else of its table or of a domain.
+pub(super) fn constraint(
+    catalog: &Catalog,
+    parent: RelationId,
+    fragment: Option<&str>,
+    name: &str,
+) -> Result<ObjectId> {
+    if let Some(table) = catalog.tables().get(&parent) {
+        if let Some(stored) = stored_constraint(table, fragment, name) {
+            return part(catalog, ObjectKind::Constraint, parent, &stored);
+        }
+        if table.has_constraint(name) {
+            let relation = fragment.unwrap_or(table.name.as_str());
+            let message = format!("constraint \"{name}\" for table \"{relation}\" does not exist");
+            return Err(Error::new(ErrorKind::UndefinedObject, message));
+        }
+    }
+    part(catalog, ObjectKind::Constraint, parent, name)
+}
+
+/// Returns the stored name of a constraint that applies to all rows of a fragment, or else of the table.
+///
+/// A table stores the constraints of all its fragments, so one gets a prefix if another fragment uses its name. It is
+/// still found by the declared name, unless the stored one was truncated and may stand for several.
+pub(super) fn stored_constraint(table: &Table, fragment: Option<&str>, name: &str) -> Option<String> {
+    let position = fragment.and_then(|own| table.fragments.position_of(own));
+    let prefixed = fragment.map(|own| format!("{own}_{name}_part"));
+    let mut candidates = std::iter::once(name.to_owned()).chain(prefixed);
+    candidates.find(|stored| table.has_constraint(stored) && table.applies_to(stored, position))
+}
+
+/// Returns true if a fragment has a constraint because its parent has it.
+pub(super) fn inherits_constraint(table: &Table, fragment: &str, name: &str) -> bool {
+    let parent = table.fragments.position_of(fragment).and_then(|own| table.fragments.parent(own));
+    table.has_constraint(name) && table.applies_to(name, parent)
+}
+
 /// Looks up a trigger, policy or constraint.
-pub(super) fn part(catalog: &Catalog, kind: ObjectKind, parent: RelationId, name: &str) -> Result<ObjectId> {
+fn part(catalog: &Catalog, kind: ObjectKind, parent: RelationId, name: &str) -> Result<ObjectId> {
     let object = match kind {
         ObjectKind::Trigger => ObjectId::Trigger(parent, name.to_owned()),
         ObjectKind::Policy => ObjectId::Policy(parent, name.to_owned()),

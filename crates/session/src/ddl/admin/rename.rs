@@ -47,8 +47,15 @@ pub(crate) fn alter_object(binder: &Binder<'_>, alter: &AlterObject) -> Result<B
             let missing = |error: Error| error.reworded(format!("column \"{from}\" does not exist"));
             rename(binder, &object::column(catalog, *id, from).map_err(missing)?, to, &mut bound)?;
         }
-        (ObjectAction::RenameConstraint { from, to }, ObjectId::Relation(id) | ObjectId::Fragment(id, _)) => {
-            rename(binder, &object::part(catalog, ObjectKind::Constraint, *id, from)?, to, &mut bound)?;
+        (ObjectAction::RenameConstraint { from, to }, ObjectId::Relation(id)) => {
+            rename(binder, &object::constraint(catalog, *id, None, from)?, to, &mut bound)?;
+        }
+        (ObjectAction::RenameConstraint { from, to }, ObjectId::Fragment(id, fragment)) => {
+            if catalog.tables().get(id).is_some_and(|table| object::inherits_constraint(table, fragment, from)) {
+                let message = format!("cannot rename inherited constraint \"{from}\"");
+                return Err(Error::new(ErrorKind::InvalidTableDefinition, message));
+            }
+            rename(binder, &object::constraint(catalog, *id, Some(fragment.as_str()), from)?, to, &mut bound)?;
         }
         (ObjectAction::SetSchema(schema), _) if !is_service => set_schema(binder, &object, schema, &mut bound)?,
         (ObjectAction::RefreshVersion, _) => bound.notice("00000", "version has not changed".to_owned()),

@@ -238,26 +238,23 @@ pub(crate) fn bind_actions(
 }
 
 fn bind_action(binder: &Binder<'_>, table: &Table, action: &TableAction, bound: &mut BoundDdl) -> Result<()> {
-    let mut skip = |sqlstate, kind: &str, name: &str, state: &str| {
-        bound.notice(sqlstate, format!("{kind} \"{name}\" of relation \"{}\" {state}, skipping", table.name));
+    let mut skip = |sqlstate, name: &str, state: &str| {
+        bound.notice(sqlstate, format!("column \"{name}\" of relation \"{}\" {state}, skipping", table.name));
         Ok(())
     };
     match action {
         TableAction::AddColumn { column, if_not_exists: true, .. }
             if table.position_of(&column.name.name).is_some() =>
         {
-            skip("42701", "column", &column.name.name, "already exists")
+            skip("42701", &column.name.name, "already exists")
         }
         TableAction::DropColumn { name, if_exists: true, .. } if table.position_of(name).is_none() => {
-            skip("00000", "column", name, "does not exist")
+            skip("00000", name, "does not exist")
         }
         TableAction::DropConstraint { name, .. } if let Some(column) = not_null::column_of(table, name) => {
             alter_column::alter_column(binder, table, column, &ColumnAction::DropNotNull, bound)
         }
         TableAction::ValidateConstraint(name) if not_null::column_of(table, name).is_some() => Ok(()),
-        TableAction::DropConstraint { name, if_exists: true, .. } if !table.has_constraint(name) => {
-            skip("00000", "constraint", name, "does not exist")
-        }
         TableAction::AddColumn { column, .. } => add_column::add_column(binder, table, column, bound),
         TableAction::DropColumn { name, cascade, .. } => {
             let column = [object::column(binder.catalog, table.id, name)?];
@@ -273,13 +270,9 @@ fn bind_action(binder: &Binder<'_>, table: &Table, action: &TableAction, bound: 
             alter_column::alter_column(binder, table, &name.name, action, bound)
         }
         TableAction::AddConstraint(constraint) => alter_constraint::add(binder, table, None, constraint, None, bound),
-        TableAction::DropConstraint { name, cascade, .. } => {
-            cascade::drop_with_dependents(binder, &[alter_constraint::find(table, name)?], *cascade, bound)
-        }
-        TableAction::ValidateConstraint(name) => alter_constraint::validate(binder, table, name, bound),
-        TableAction::AlterConstraint { name, attributes } => {
-            alter_constraint::set_deferral(table, name, *attributes, bound)
-        }
+        TableAction::DropConstraint { name, .. }
+        | TableAction::ValidateConstraint(name)
+        | TableAction::AlterConstraint { name, .. } => change_constraint(binder, table, None, name, action, bound),
         TableAction::AttachPartition(partition) => partition::attach(binder, table, None, partition, bound),
         TableAction::DetachPartition { name, mode } => {
             check_detach_mode(*mode, &name.name)?;
@@ -311,10 +304,9 @@ fn alter_fragment(
         TableAction::DropConstraint { name, .. }
         | TableAction::ValidateConstraint(name)
         | TableAction::AlterConstraint { name, .. }
-            if not_null::column_of(table, name).is_none()
-                && table.partition_member(name).map_or(!table.has_constraint(name), |own| own.fragment == fragment) =>
+            if not_null::column_of(table, name).is_none() && !object::inherits_constraint(table, fragment, name) =>
         {
-            bind_action(binder, table, action, bound)
+            change_constraint(binder, table, Some(fragment), name, action, bound)
         }
         TableAction::AttachPartition(partition) => {
             partition::attach(binder, table, table.fragments.position_of(fragment), partition, bound)
@@ -329,6 +321,35 @@ fn alter_fragment(
             Ok(())
         }
         _ => Err(Error::unsupported("cannot alter a fragment separately from its table")),
+    }
+}
+
+/// Binds DROP, ALTER or VALIDATE CONSTRAINT for a fragment, or else for its table.
+fn change_constraint(
+    binder: &Binder<'_>,
+    table: &Table,
+    fragment: Option<&str>,
+    name: &str,
+    action: &TableAction,
+    bound: &mut BoundDdl,
+) -> Result<()> {
+    let Some(stored) = object::stored_constraint(table, fragment, name) else {
+        let relation = fragment.unwrap_or(table.name.as_str());
+        let message = format!("constraint \"{name}\" of relation \"{relation}\" does not exist");
+        if matches!(action, TableAction::DropConstraint { if_exists: true, .. }) {
+            bound.notice("00000", format!("{message}, skipping"));
+            return Ok(());
+        }
+        return Err(Error::new(ErrorKind::UndefinedObject, message));
+    };
+    match action {
+        TableAction::DropConstraint { cascade, .. } => {
+            cascade::drop_with_dependents(binder, &[ObjectId::Constraint(table.id, stored)], *cascade, bound)
+        }
+        TableAction::AlterConstraint { attributes, .. } => {
+            alter_constraint::set_deferral(table, &stored, *attributes, bound)
+        }
+        _ => alter_constraint::validate(binder, table, &stored, bound),
     }
 }
 

@@ -10,7 +10,7 @@ use crate::ddl::steps::CatalogPreview;
 use crate::ddl::table_parts::table_constraint::TableConstraint;
 use crate::ddl::table_parts::{column, index, index_constraint, rebuild};
 use crate::ddl::table_parts::{constraint, table_constraint};
-use crate::ddl::{Binder, BoundDdl, DdlStep};
+use crate::ddl::{Binder, BoundDdl, DdlStep, object};
 use atoll_model::{
     BLOBS_TABLE, CatalogCommand, Error, ErrorKind, IndexDefinition, NewIndex, ObjectCommand, ObjectId, Result, Table,
     TableChange, TableProperties, Value, choose_name,
@@ -19,14 +19,6 @@ use atoll_sql::syntax::build;
 use atoll_sql::syntax::tree::{
     ColumnAction, Constraint, ConstraintAttributes, ConstraintKind, IndexParameters, TableAction,
 };
-
-/// Looks up a constraint.
-pub(super) fn find(table: &Table, name: &str) -> Result<ObjectId> {
-    if table.has_constraint(name) {
-        return Ok(ObjectId::Constraint(table.id, name.to_owned()));
-    }
-    Err(constraint_error(ErrorKind::UndefinedObject, table, name, "does not exist"))
-}
 
 fn constraint_error(kind: ErrorKind, table: &Table, name: &str, problem: &str) -> Error {
     Error::new(kind, format!("constraint \"{name}\" of relation \"{}\" {problem}", table.name))
@@ -76,6 +68,13 @@ pub(super) fn add(
     column: Option<&str>,
     bound: &mut BoundDdl,
 ) -> Result<()> {
+    // The catalog detects only a duplicate of the stored name.
+    if let Some((relation, name)) = fragment.zip(syntax.name.as_deref())
+        && object::stored_constraint(table, fragment, name).is_some_and(|stored| stored != name)
+    {
+        let message = format!("constraint \"{name}\" for relation \"{relation}\" already exists");
+        return Err(Error::new(ErrorKind::DuplicateObject, message));
+    }
     if let ConstraintKind::NotNullColumn(name) = &syntax.kind {
         return add_not_null(binder, table, fragment, syntax, name, bound);
     }
@@ -256,7 +255,6 @@ fn added_value<'b>(bound: &'b BoundDdl, table: &Table, column: &str) -> Option<&
 
 /// Binds VALIDATE CONSTRAINT.
 pub(super) fn validate(binder: &Binder<'_>, table: &Table, name: &str, bound: &mut BoundDdl) -> Result<()> {
-    find(table, name)?;
     let wrong_kind =
         || constraint_error(ErrorKind::WrongObjectType, table, name, "is not a foreign key or check constraint");
     let owner = binder.catalog.security().owner_of(table.id);
@@ -275,7 +273,6 @@ pub(super) fn set_deferral(
     attributes: ConstraintAttributes,
     bound: &mut BoundDdl,
 ) -> Result<()> {
-    find(table, name)?;
     if table.foreign_keys.iter().all(|key| key.name != name) {
         return Err(constraint_error(ErrorKind::WrongObjectType, table, name, "is not a foreign key constraint"));
     }

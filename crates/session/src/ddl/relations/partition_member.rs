@@ -189,6 +189,7 @@ pub(super) fn assign(table: &Table, fragment: &str, name: &str, guards: usize, b
 }
 
 /// Returns the name under which a constraint is stored. It gets a prefix if another fragment uses the same name.
+/// [`object::stored_constraint`] relies on the form of that name.
 pub(super) fn stored_name(table: &Table, fragment: Option<&str>, name: String) -> String {
     match fragment.zip(table.partition_member(&name)) {
         Some((own, other)) if other.fragment != own => {
