@@ -101,11 +101,14 @@ pub(super) fn add_members(
         let is_taken = binder.catalog.table(target).is_some_and(|table| is_shared(table, name));
         (!is_taken).then(|| name.to_owned())
     };
-    for name in source.index_names().filter(|name| is_selected(name)) {
-        let free = kept(name).filter(|name| !binder.catalog.names().contains_key(&target.sibling(name)));
+    let free = |name: &str| kept(name).filter(|name| !binder.catalog.names().contains_key(&target.sibling(name)));
+    let mut indexes: Vec<&String> = source.index_names().filter(|name| is_selected(name)).collect();
+    // A generated name must not take one that another index keeps.
+    indexes.sort_by_key(|name| free(name).is_none());
+    for name in indexes {
         let mut definition = partition_member::definition_of(source, name);
         definition.primary |= rows == Rows::Kept && source.is_primary_key(name);
-        let index = NewIndex::declare(free, definition, source.has_constraint(name));
+        let index = NewIndex::declare(free(name), definition, source.has_constraint(name));
         add(name, TableConstraint::Unique(index))?;
     }
     for check in source.checks.iter().filter(|check| is_selected(&check.name)) {
