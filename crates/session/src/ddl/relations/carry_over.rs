@@ -7,7 +7,7 @@ use crate::ddl::table_parts::column;
 use crate::ddl::{Binder, BoundDdl};
 use atoll_model::{
     Catalog, CatalogCommand, Column, DefaultKind, Grant, GrantObject, ObjectCommand, ObjectId, RelationName, Securable,
-    Table, TableChange,
+    Table, TableChange, TableProperties,
 };
 
 /// Gives a partition of `target` the OID and the order of columns of the relation that it has replaced: the partition
@@ -24,6 +24,15 @@ pub(super) fn partition(source: &Table, position: Option<usize>, target: &Relati
         TableChange::SetColumnOrder { fragment, columns },
     ] {
         bound.cascade(CatalogCommand::AlterTable { table: target.clone(), change });
+    }
+}
+
+/// Gives a partition that was detached from `table` the INCLUDE columns of that table's primary key.
+pub(super) fn key_include(catalog: &Catalog, table: &Table, name: &RelationName, bound: &mut BoundDdl) {
+    let key_include = catalog.annotations().properties_of(table.id).key_include;
+    if !key_include.is_empty() {
+        let change = TableChange::SetProperties(TableProperties { key_include, ..TableProperties::default() });
+        bound.cascade(CatalogCommand::AlterTable { table: name.clone(), change });
     }
 }
 

@@ -413,6 +413,7 @@ pub(super) fn detach(
     }
     bound.cascade(CatalogCommand::AlterTable { table: staging, change: TableChange::Rename(name.to_string()) });
     carry_over::access(binder, table, &name, bound);
+    carry_over::key_include(catalog, table, &name, bound);
     for position in table.fragments.descendants(Some(position)) {
         carry_over::partition(table, Some(position), &name, bound);
     }
