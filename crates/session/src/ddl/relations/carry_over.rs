@@ -144,11 +144,17 @@ pub(super) fn warn_of_losses(catalog: &Catalog, table: &Table, child: &Table, bo
         bound.warning("01000", message);
     }
     let security = catalog.security();
-    let loses_privileges = security.effective_acl(Securable::Relation(child.id)).iter().any(|entry| {
-        let grantee = entry.grantee.as_deref().unwrap_or("public");
-        !security.privileges_of(grantee, Securable::Relation(table.id)).contains(entry.privileges)
+    let loses_privileges = |old: Securable, new: Securable| {
+        security.effective_acl(old).iter().any(|entry| {
+            let grantee = entry.grantee.as_deref().unwrap_or("public");
+            !security.privileges_of(grantee, new).contains(entry.privileges)
+        })
+    };
+    let loses_column_privileges = column::visible(child).any(|own| {
+        let old = Securable::Column(child.id, own.id);
+        column::find(table, &own.name).is_ok_and(|other| loses_privileges(old, Securable::Column(table.id, other.id)))
     });
-    if loses_privileges {
+    if loses_column_privileges || loses_privileges(Securable::Relation(child.id), Securable::Relation(table.id)) {
         let message = format!("\"{}\" now has the owner and the privileges of table \"{}\"", child.name, table.name);
         bound.warning("01000", message);
     }

@@ -95,6 +95,19 @@ fn expressions_of_the_statement_run_as_the_caller() {
 }
 
 #[test]
+fn attach_warns_of_lost_column_privileges() {
+    let server = Atoll::start();
+    let (mut admin, _ann) = admin_and_ann(&server);
+    run(&mut admin, "CREATE TABLE parts (k int, n int) PARTITION BY LIST (k); GRANT SELECT (k) ON parts TO ann");
+    run(&mut admin, "CREATE TABLE kept (LIKE parts); GRANT SELECT (k) ON kept TO ann");
+    run(&mut admin, "CREATE TABLE lost (LIKE parts); GRANT SELECT (n) ON lost TO ann");
+    run(&mut admin, "ALTER TABLE parts ATTACH PARTITION kept FOR VALUES IN (1)");
+    assert!(admin.notices().is_empty(), "{:?}", admin.notices());
+    run(&mut admin, "ALTER TABLE parts ATTACH PARTITION lost FOR VALUES IN (2)");
+    assert_eq!(admin.notices(), ["\"lost\" now has the owner and the privileges of table \"parts\""]);
+}
+
+#[test]
 fn runs_as_owner() {
     check_runs_as_owner(&Atoll::start());
 }
