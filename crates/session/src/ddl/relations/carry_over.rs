@@ -122,7 +122,7 @@ pub(super) fn access(binder: &Binder<'_>, table: &Table, name: &RelationName, bo
     }
 }
 
-/// Warns of the defaults, statistics objects and privileges that `child` loses by becoming a partition of `table`.
+/// Warns of the properties that `child` loses by becoming a partition of `table`.
 pub(super) fn warn_of_losses(catalog: &Catalog, table: &Table, child: &Table, bound: &mut BoundDdl) {
     let is_same_default = |own: &Column, other: &Column| {
         let mut sequences = catalog.tags().owned_sequences(table.id);
@@ -141,6 +141,11 @@ pub(super) fn warn_of_losses(catalog: &Catalog, table: &Table, child: &Table, bo
     }
     for own in catalog.auxiliaries().values().filter(|own| own.statistics().is_some_and(|it| it.table == child.id)) {
         let message = format!("dropped statistics object \"{}\", because a partition cannot have one", own.name);
+        bound.warning("01000", message);
+    }
+    let has_row_security = |own: &Table| catalog.row_security().get(&own.id).is_some_and(|security| security.enabled);
+    if has_row_security(child) && !has_row_security(table) {
+        let message = format!("\"{}\" loses its row-level security, which table \"{}\" lacks", child.name, table.name);
         bound.warning("01000", message);
     }
     let security = catalog.security();

@@ -95,7 +95,7 @@ fn expressions_of_the_statement_run_as_the_caller() {
 }
 
 #[test]
-fn attach_warns_of_lost_column_privileges() {
+fn attach_warns_of_lost_column_privileges_and_row_security() {
     let server = Atoll::start();
     let (mut admin, _ann) = admin_and_ann(&server);
     run(&mut admin, "CREATE TABLE parts (k int, n int) PARTITION BY LIST (k); GRANT SELECT (k) ON parts TO ann");
@@ -105,6 +105,9 @@ fn attach_warns_of_lost_column_privileges() {
     assert!(admin.notices().is_empty(), "{:?}", admin.notices());
     run(&mut admin, "ALTER TABLE parts ATTACH PARTITION lost FOR VALUES IN (2)");
     assert_eq!(admin.notices(), ["\"lost\" now has the owner and the privileges of table \"parts\""]);
+    run(&mut admin, "CREATE TABLE secured (LIKE parts); ALTER TABLE secured ENABLE ROW LEVEL SECURITY");
+    run(&mut admin, "ALTER TABLE parts ATTACH PARTITION secured FOR VALUES IN (3)");
+    assert_eq!(admin.notices(), ["\"secured\" loses its row-level security, which table \"parts\" lacks"]);
 }
 
 #[test]
