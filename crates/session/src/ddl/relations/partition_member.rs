@@ -43,7 +43,9 @@ pub(super) fn add_index(
 ) -> Result<()> {
     index::bind(binder, table, &mut index)?;
     let mut definition = index.declared();
-    if let Some(name) = inherited_index(table, fragment, &definition) {
+    // A mere index can be dropped, so it replaces a constraint only in a fragment that cannot have its own.
+    let needs_constraint = index.constraint && guards(binder.catalog, table, fragment).is_ok();
+    if let Some(name) = inherited_index(table, fragment, &definition, needs_constraint) {
         bound.notice("00000", format!("index \"{name}\" already covers partition \"{fragment}\", skipping"));
         return Ok(());
     }
@@ -100,9 +102,14 @@ pub(super) fn has_check(table: &Table, fragment: &str, condition: &str) -> bool 
 }
 
 /// Returns an index with this definition that a fragment inherits.
-fn inherited_index<'t>(table: &'t Table, fragment: &str, definition: &IndexDefinition<String>) -> Option<&'t String> {
-    let mut names =
-        table.primary_key.iter().chain(table.declared_indexes().filter(|own| !own.invalid).map(|own| &own.name));
+fn inherited_index<'t>(
+    table: &'t Table,
+    fragment: &str,
+    definition: &IndexDefinition<String>,
+    needs_constraint: bool,
+) -> Option<&'t String> {
+    let indexes = table.declared_indexes().filter(|own| !own.invalid && (own.constraint || !needs_constraint));
+    let mut names = table.primary_key.iter().chain(indexes.map(|own| &own.name));
     let is_equal = |own: IndexDefinition<String>| IndexDefinition { primary: definition.primary, ..own } == *definition;
     names.find(|name| inherits(table, fragment, name) && is_equal(definition_of(table, name)))
 }
@@ -178,7 +185,7 @@ pub(super) fn attach_to_merged_index(
     let ObjectId::Index(id, name) = &index else { return Err(missing()) };
     let table = catalog.tables().get(id).filter(|table| table.has_subpartitions()).ok_or_else(missing)?;
     let member = table.partition_member(name).ok_or_else(missing)?;
-    let inherited = inherited_index(table, &member.fragment, &definition_of(table, name)).ok_or_else(missing)?;
+    let inherited = inherited_index(table, &member.fragment, &definition_of(table, name), false).ok_or_else(missing)?;
     attach_index(table, inherited, name, bound)
 }
 
