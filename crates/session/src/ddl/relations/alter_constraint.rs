@@ -2,7 +2,7 @@
 //!
 //! Invariant: a constraint is committed as valid only after a query has verified that every row satisfies it.
 
-use super::{alter_column, alter_options, partition_member};
+use super::{alter_column, alter_options, merged_constraints, partition_member};
 use crate::ddl::admin::dependents;
 use crate::ddl::clauses::not_null;
 use crate::ddl::clauses::validation;
@@ -119,11 +119,20 @@ pub(super) fn add(
         constraint::resolve(binder, &table.name, syntax, column)?
     };
     let Some(resolved) = resolved else { return Ok(()) };
+    let is_valid = !syntax.attributes.not_valid;
+    let is_proven = {
+        let (binder, table) = preview.table_after(bound, &table.name)?;
+        merged_constraints::drop_replaced(&binder, table, fragment, &resolved, is_valid, bound)?
+    };
     let (binder, table) = preview.table_after(bound, &table.name)?;
     // The caller has written a new CHECK constraint, so it is validated with the caller's privileges.
-    let validator = (!syntax.attributes.not_valid).then_some(&*binder.identity.current_user);
+    let validator = is_valid.then_some(&*binder.identity.current_user);
     let is_stored_key = fragment.is_none() && matches!(resolved, TableConstraint::PrimaryKey { .. });
+    let first = bound.steps.len();
     add_resolved(&binder, table, fragment, resolved, validator, bound)?;
+    if is_proven {
+        skip_validation(first, bound);
+    }
     if is_stored_key && !key_include.is_empty() {
         let properties = TableProperties { key_include, ..binder.catalog.annotations().properties_of(table.id) };
         bound.alter(table, TableChange::SetProperties(properties));
@@ -234,6 +243,12 @@ pub(super) fn add_resolved(
         bound.alter(table, TableChange::SetValid { name, valid: false });
     }
     Ok(())
+}
+
+/// Removes the validations among the steps from `first` on, for a constraint that the rows are known to satisfy.
+pub(super) fn skip_validation(first: usize, bound: &mut BoundDdl) {
+    let added = bound.steps.split_off(first);
+    bound.steps.extend(added.into_iter().filter(|step| !matches!(step, DdlStep::Check { .. })));
 }
 
 /// Returns the value that a column has in all rows, if the statement has added it with a constant.

@@ -7,7 +7,7 @@ use crate::ddl::names::column_names;
 use crate::ddl::steps::CatalogPreview;
 use crate::ddl::table_parts::column;
 use crate::ddl::table_parts::table_constraint::TableConstraint;
-use crate::ddl::{Binder, BoundDdl, DdlStep};
+use crate::ddl::{Binder, BoundDdl};
 use atoll_model::{
     Catalog, CatalogCommand, Error, ForeignKey, NewForeignKey, NewIndex, RelationId, RelationName, Result, RuleChange,
     Table, Trigger, TriggerPartition,
@@ -89,7 +89,7 @@ pub(super) fn add_members(
         // A reference within the source may have led to a row that is now in the other table.
         let is_own_reference = source.foreign_keys.iter().any(|key| key.name == name && key.parent == source.id);
         if rows == Rows::Kept && !is_own_reference {
-            skip_validation(first, bound);
+            alter_constraint::skip_validation(first, bound);
         }
         if is_index {
             created.extend(CreatedIndex::among(&bound.steps, first, name));
@@ -140,12 +140,6 @@ pub(super) fn declaration(catalog: &Catalog, table: &Table, key: &ForeignKey) ->
         options,
         deferral,
     })
-}
-
-/// Removes the validations among the steps from `first` on, for a constraint that the rows are known to satisfy.
-pub(super) fn skip_validation(first: usize, bound: &mut BoundDdl) {
-    let added = bound.steps.split_off(first);
-    bound.steps.extend(added.into_iter().filter(|step| !matches!(step, DdlStep::Check { .. })));
 }
 
 /// Returns true if `table` has a constraint of that name which applies to all its fragments.

@@ -11,6 +11,7 @@ mod copied_members;
 pub(super) mod create;
 pub(super) mod import;
 pub(crate) mod layout;
+mod merged_constraints;
 pub(crate) mod object_names;
 mod partition;
 pub(super) mod partition_member;

@@ -4,7 +4,7 @@
 //! Invariant: the rows, indexes, constraints and triggers of the partition survive, and no event trigger sees them
 //! dropped or created. It must have no other dependents.
 
-use super::copied_members::{Rows, add_members, copy_trigger, declaration, skip_validation};
+use super::copied_members::{Rows, add_members, copy_trigger, declaration};
 use super::partition_rows::{self, Attachment, TransferSteps};
 use super::{alter_constraint, carry_over, partition_member, replica_identity};
 use crate::ddl::admin::cascade;
@@ -144,7 +144,7 @@ pub(super) fn attach(
             let owner = binder.catalog.security().owner_of(table.id);
             let first = bound.steps.len();
             alter_constraint::add_resolved(&binder, table, Some(&name), check, Some(owner), bound)?;
-            skip_validation(first, bound);
+            alter_constraint::skip_validation(first, bound);
         }
     }
     if let Some((steps, source)) = transfer {
