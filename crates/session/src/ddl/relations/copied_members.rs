@@ -102,7 +102,11 @@ pub(super) fn add_members(
         (!is_taken).then(|| name.to_owned())
     };
     let free = |name: &str| kept(name).filter(|name| !binder.catalog.names().contains_key(&target.sibling(name)));
-    let mut indexes: Vec<&String> = source.index_names().filter(|name| is_selected(name)).collect();
+    // The rows may violate an index whose concurrent build has failed.
+    let is_left_out =
+        |name: &str| rows == Rows::Kept && source.declared_indexes().any(|index| index.invalid && index.name == name);
+    let selected = source.index_names().filter(|name| is_selected(name));
+    let (left_out, mut indexes): (Vec<&String>, Vec<&String>) = selected.partition(|name| is_left_out(name));
     // A generated name must not take one that another index keeps.
     indexes.sort_by_key(|name| free(name).is_none());
     for name in indexes {
@@ -121,6 +125,10 @@ pub(super) fn add_members(
     }
     // The user has not declared these members anew, and has seen their notices before.
     bound.notices.truncate(earlier_notices);
+    for name in left_out {
+        let relation = fragment.unwrap_or(target.as_str());
+        bound.warning("01000", format!("\"{relation}\" does not keep invalid index \"{name}\""));
+    }
     Ok(created)
 }
 
