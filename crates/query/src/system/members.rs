@@ -46,6 +46,14 @@ pub fn index_oids(catalog: &Catalog, table: RelationId, name: &str) -> Option<(u
     owner.indexes().into_iter().find(|index| index.stored_name == name).map(|index| (owner.oid(), index.oid))
 }
 
+/// Finds a partition's copy of an index. Returns the table, and the name under which it stores the index.
+pub fn find_index_copy(catalog: &Catalog, name: &RelationName) -> Option<(RelationId, String)> {
+    let tables = catalog.tables().values().filter(|table| table.name.schema() == name.schema());
+    let entries = tables.flat_map(|table| TableEntry::of(catalog, table).with_partitions());
+    let index = entries.flat_map(TableEntry::indexes).find(|own| own.parent.is_some() && own.name == name.as_str())?;
+    Some((index.owner.table.id, index.stored_name.to_owned()))
+}
+
 /// A table or one of its partitions.
 #[derive(Clone, Copy)]
 pub(crate) struct TableEntry<'a> {

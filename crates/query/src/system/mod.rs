@@ -28,7 +28,7 @@ pub(crate) mod signatures;
 pub(crate) mod texts;
 
 pub use addresses::object_of;
-pub use members::{index_oids, is_partitioned};
+pub use members::{find_index_copy, index_oids, is_partitioned};
 pub use operator_classes::check_operator_class;
 pub use publications::stored_index_name;
 pub use reader::Reader;

@@ -10,10 +10,10 @@ use crate::ddl::names::wrong_kind;
 use crate::ddl::{Binder, BoundDdl, undefined_table};
 use atoll_model::{
     CatalogCommand, Deferral, Error, ErrorKind, GLOBAL_PARAMETER, IndexDefinition, IndexKey, KeyEncoding, KeySource,
-    NamedObject, NewIndex, NewTable, RelationId, Replication, Result, Table,
+    NamedObject, NewIndex, NewTable, RelationId, RelationName, Replication, Result, Table,
 };
 use atoll_query::schema;
-use atoll_query::system::check_operator_class;
+use atoll_query::system::{check_operator_class, find_index_copy};
 use atoll_sql::algebra;
 use atoll_sql::bind::RowUsage;
 use atoll_sql::catalog::TypeId;
@@ -267,9 +267,18 @@ pub(crate) fn reindex_targets(binder: &Binder<'_>, reindex: &Reindex) -> Result<
     let catalog = binder.catalog;
     let name = reindex.name.name.as_str();
     let database = binder.identity.database;
+    let mut index_name = name.to_owned();
     let tables: Vec<&Arc<Table>> = match reindex.scope {
         ReindexScope::Index | ReindexScope::Table => {
             match (reindex.scope, catalog.names().get(&binder.relation_name(&reindex.name)?)) {
+                // A partition's copy of an index stands for that index.
+                (ReindexScope::Index, None) => {
+                    let mut schemas = binder.schemas_for(&reindex.name)?.into_iter();
+                    let found = schemas.find_map(|schema| find_index_copy(catalog, &RelationName::new(schema, name)));
+                    let (id, stored) = found.ok_or_else(|| undefined_table(name))?;
+                    index_name = stored;
+                    catalog.tables().get(&id).into_iter().collect()
+                }
                 (_, None) => return Err(undefined_table(name)),
                 (ReindexScope::Index, Some(NamedObject::Index(id)))
                 | (ReindexScope::Table, Some(NamedObject::Table(id) | NamedObject::Fragment(id))) => {
@@ -300,7 +309,7 @@ pub(crate) fn reindex_targets(binder: &Binder<'_>, reindex: &Reindex) -> Result<
         if !catalog.security().may_maintain(&binder.identity.current_user, table.id) {
             binder.check_owner(table.id, "table", &table.name)?;
         }
-        let indexes = table.index_names().filter(|index| reindex.scope != ReindexScope::Index || *index == name);
+        let indexes = table.index_names().filter(|index| reindex.scope != ReindexScope::Index || **index == index_name);
         targets.extend(indexes.map(|index| (table.id, index.clone())));
     }
     Ok(targets)
