@@ -13,6 +13,7 @@ use atoll_model::{
 };
 use atoll_sql::syntax::build;
 use atoll_sql::syntax::tree::{DropObjects, ObjectKind, ObjectName, Phrase, TableReference};
+use std::collections::BTreeSet;
 
 pub(crate) fn drop_objects(binder: &Binder<'_>, objects: &DropObjects) -> Result<BoundDdl> {
     // FORCE applies only to databases. No DROP blocks readers, with or without CONCURRENTLY.
@@ -34,8 +35,29 @@ pub(crate) fn drop_objects(binder: &Binder<'_>, objects: &DropObjects) -> Result
         }
     }
     targets.iter().try_for_each(|target| check_can_drop(binder, target))?;
+    if cascade {
+        for key in references_to_partitions(binder.catalog, &targets) {
+            bound.notice("00000", format!("drop cascades to {}", object::describe(binder, &key)));
+            targets.push(key);
+        }
+    }
     cascade::drop_with_dependents(binder, &targets, cascade, &mut bound)?;
     Ok(bound)
+}
+
+/// Returns the foreign keys that reference the table of a dropped partition, and whose own table remains. They are not
+/// among the partition's dependents, because they survive DETACH.
+fn references_to_partitions(catalog: &Catalog, targets: &[ObjectId]) -> BTreeSet<ObjectId> {
+    let mut keys = BTreeSet::new();
+    for target in targets {
+        let ObjectId::Fragment(table, _) = target else { continue };
+        for (child, key) in catalog.tags().references_to(*table) {
+            if !targets.contains(&ObjectId::Relation(child.id)) {
+                keys.insert(ObjectId::Constraint(child.id, key.name.clone()));
+            }
+        }
+    }
+    keys
 }
 
 /// Returns the notice for a missing object. Unlike the error, it calls the table of a trigger or policy a relation.
