@@ -23,6 +23,7 @@ mod large_commits;
 mod late_commits;
 mod late_errors;
 mod late_purges;
+mod late_rewrites;
 mod late_switches;
 mod lost_calls;
 mod lost_commits;

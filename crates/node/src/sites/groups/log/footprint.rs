@@ -162,6 +162,12 @@ impl InFlightCommits {
         }
     }
 
+    /// Returns true if a commit in flight has changed a fragment as a whole.
+    pub(crate) fn has_claim_on(&self, fragment: FragmentId) -> bool {
+        let holders = self.holders.lock();
+        !holders.is_empty() && holders.get(&fragment_hash(fragment)).is_some_and(|holders| holders.exclusive > 0)
+    }
+
     /// Registers a transaction that an earlier leader prepared. Such transactions do not conflict with each other, even
     /// if their footprints do.
     pub(crate) fn register_inherited(self: &Arc<Self>, footprint: Footprint) -> InFlightGuard {

@@ -262,6 +262,22 @@ impl GroupBranch {
         Ok(())
     }
 
+    /// Like [`GroupBranch::begin_change`], and waits for DDL whose commit has changed the fragment.
+    ///
+    /// The catalog can show that DDL after a restart has ended its table locks. Its row locks do not protect its rows,
+    /// because they may belong to a staging table.
+    async fn begin_row_change(&self, fragment: FragmentId) -> Result<()> {
+        self.begin_change().await?;
+        let leader = self.leader()?;
+        if leader.in_flight.has_claim_on(fragment) {
+            probes::rare("groups: a writer waits for the commit of DDL");
+            let mut footprint = Footprint::default();
+            footprint.add_fragment(fragment, LockMode::Shared);
+            Box::pin(leader.wait_for_conflicts(footprint, Rivals::Listed, self.options)).await?;
+        }
+        Ok(())
+    }
+
     /// Returns the prepared transactions that may have inserted rows without locking them, which a hidden key allows.
     /// The caller can know such a row from another replica, where its transaction has already finished.
     fn unlocked_inserts(&self, replica: &Replica) -> Option<Awaited> {
@@ -401,7 +417,7 @@ impl Branch for GroupBranch {
         wait: LockWait,
     ) -> Result<Vec<LockedRow>> {
         self.check_not_exported()?;
-        self.begin_change().await?;
+        self.begin_row_change(replica.fragment).await?;
         let mode = self.supported_mode(mode);
         let inserts = self.unlocked_inserts(replica);
         let member_replica = self.member_replica(replica);
@@ -445,7 +461,7 @@ impl Branch for GroupBranch {
         mode: LockMode,
     ) -> Result<Option<Row>> {
         self.check_not_exported()?;
-        self.begin_change().await?;
+        self.begin_row_change(replica.fragment).await?;
         let mode = self.supported_mode(mode);
         if let Some(inserts) = self.unlocked_inserts(replica).filter(|_| index.is_none()) {
             self.wait_for_row(inserts, replica, values).await?;
@@ -473,6 +489,7 @@ impl Branch for GroupBranch {
         }
         row_limit::check(&self.handle, &replica.table, &changes).await?;
         self.check_free_space(replica)?;
+        self.begin_row_change(replica.fragment).await?;
         if let Some(inserts) = self.unlocked_inserts(replica) {
             for change in &changes {
                 if let RowChange::Update { old, .. } | RowChange::Delete(old) = change {
