@@ -126,5 +126,9 @@ fn define(binder: &Binder<'_>, table: &Table, syntax: &Expr) -> Result<NewColumn
         return Err(unsupported("collations are"));
     }
     let ty = types::result_type(binder, &expr.ty).ok_or_else(|| unsupported(&format!("type {} is", expr.ty)))?;
+    // Without a length, the values keep their trailing spaces, so equal ones would go to different partitions.
+    if expr.ty.id == TypeId::BPCHAR && !matches!(ty.stored, SqlType::Char(_)) {
+        return Err(unsupported("type bpchar is").hint("Cast the expression to text."));
+    }
     Ok(NewColumn { hidden: true, expression: Some(text), ..ty.column(&name) })
 }
