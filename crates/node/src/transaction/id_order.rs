@@ -18,8 +18,8 @@ use crate::rows;
 use crate::shared::context::NodeContext;
 use crate::shared::transaction_status::{FIRST_ID, next_range};
 use atoll_model::{
-    Catalog, CatalogCommand, CommitTime, DatabaseId, Error, ErrorKind, RestoreStep, Result, SqlType, StandbyChange,
-    StandbyPhase, Table, Tag, Value,
+    Catalog, CatalogCommand, CommitTime, DatabaseId, Error, ErrorKind, RestorePlan, RestoreStep, Result, SqlType,
+    StandbyChange, StandbyPhase, Table, Tag, Value,
 };
 use atoll_ports::cluster::{
     CatalogAccess as _, FragmentRef, Release, RowReads as _, SnapshotControl as _, SnapshotIds, awaits_upgrade,
@@ -97,11 +97,12 @@ pub(super) fn replaces_history(catalog: &Catalog, command: &CatalogCommand) -> b
         CatalogCommand::Standby(StandbyChange::Follow { .. }) => {
             catalog.standby().as_ref().is_some_and(|standby| matches!(standby.phase, StandbyPhase::Fenced(_)))
         }
-        // Only the restore of a whole cluster keeps the IDs of its tables. A standby has changed its range before.
-        CatalogCommand::Restore(plan, RestoreStep::Publish(_)) if !catalog.is_standby() => {
-            let Ok(next) = catalog.apply(command) else { return false };
-            plan.tables()
-                .all(|table| next.tables().contains_key(&table.id) && !catalog.tables().contains_key(&table.id))
+        // Only the restore of a whole cluster stages its tables under their own IDs. A standby has its range already.
+        CatalogCommand::Restore(plan, RestoreStep::Publish(schema)) if !catalog.is_standby() => {
+            plan.tables().all(|table| {
+                let staged = catalog.table(RestorePlan::staging_name(*schema, table.id));
+                staged.is_some_and(|staged| staged.id == table.id)
+            })
         }
         _ => false,
     }
