@@ -99,6 +99,7 @@ type WatchedNodes = Arc<Mutex<Vec<(u16, Arc<Coordination>)>>>;
 struct Observer {
     watched: WatchedNodes,
     stopped: Arc<AtomicBool>,
+    has_seen_holder: Arc<AtomicBool>,
     thread: Option<JoinHandle<Vec<(u64, u16)>>>,
 }
 
@@ -106,7 +107,9 @@ impl Observer {
     fn begin() -> Observer {
         let watched = WatchedNodes::default();
         let stopped = Arc::<AtomicBool>::default();
+        let has_seen_holder = Arc::<AtomicBool>::default();
         let thread = std::thread::spawn({
+            let has_seen_holder = has_seen_holder.clone();
             let watched = watched.clone();
             let stopped = stopped.clone();
             move || {
@@ -116,12 +119,13 @@ impl Observer {
                         observations.extend(coordination.held_epoch().map(|epoch| (epoch, *node)));
                         observations.dedup();
                     }
+                    has_seen_holder.store(!observations.is_empty(), Ordering::Relaxed);
                     std::thread::sleep(Duration::from_micros(200));
                 }
                 observations
             }
         });
-        Observer { watched, stopped, thread: Some(thread) }
+        Observer { watched, stopped, has_seen_holder, thread: Some(thread) }
     }
 
     fn watch(&self, node: u16, coordination: Arc<Coordination>) {
@@ -232,6 +236,8 @@ fn requested_election_hands_over_gracefully() -> TestResult {
 fn all_nodes_may_be_stopped_at_once() -> TestResult {
     let cluster = Cluster::of(Policy::Raft)?;
     let first = cluster.wait_for_coordinator("a coordinator is elected", |_| true)?;
+    // The resignation can otherwise end the only lease before the observer's next poll.
+    eventually("the observer has seen the lease", || cluster.observer.has_seen_holder.load(Ordering::Relaxed))?;
     for (_, other) in cluster.nodes.iter().filter(|(id, _)| **id != first) {
         other.replica.is_partitioned.store(true, Ordering::Relaxed);
         let members = other.process.members.clone();
