@@ -167,8 +167,7 @@ pub(super) async fn drop_groups(allocator: &Allocator, epoch: u64, region: &str,
     loop {
         node.role.confirm_coordinator(epoch).await?;
         let catalog = node.catalog.latest();
-        let stored_in = |group: &Site| catalog.tags().tables(Tag::StoredAt(group.id)).next();
-        let Some(table) = groups_of(&catalog, region).find_map(stored_in) else { break };
+        let Some(table) = groups_of(&catalog, region).find_map(|group| table_using(&catalog, group)) else { break };
         match global_tables::follow_groups(node).await {
             Ok(true) => last_progress = Instant::now(),
             outcome if last_progress.elapsed() >= REMOVAL_TIMEOUT => {
@@ -192,6 +191,17 @@ pub(super) async fn drop_groups(allocator: &Allocator, epoch: u64, region: &str,
         Ok(drops.chain([CatalogCommand::SetClusterSettings(settings)]).collect())
     })
     .await
+}
+
+/// Returns a table that is stored in a group, or a global one whose change has yet to add its copy there. That change
+/// cannot proceed if the group has lost its quorum.
+fn table_using<'c>(catalog: &'c Catalog, group: &Site) -> Option<&'c Arc<Table>> {
+    let plans_copy = |table: &&Arc<Table>| {
+        let change = table.repartitioning.replica_change.as_ref();
+        change.is_some_and(|change| change.sites.iter().flatten().any(|site| *site == group.id))
+    };
+    let stored = catalog.tags().tables(Tag::StoredAt(group.id)).next();
+    stored.or_else(|| catalog.tags().tables(Tag::Global).find(plans_copy))
 }
 
 /// Opens the regions that failed or interrupted statements have left closed. No statement may be closing one.
