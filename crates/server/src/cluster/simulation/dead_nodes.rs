@@ -105,6 +105,33 @@ fn invalid_index_of_a_global_table_does_not_keep_a_dead_region() -> Result<(), S
 }
 
 #[test]
+fn planned_copy_of_a_global_table_does_not_keep_a_dead_region() -> Result<(), String> {
+    child::run(RUN, |seed| {
+        let console = &mut Console::launch(world(seed), 5, |node| {
+            let mut options = NodeOptions::member(node);
+            options.config.region = Some(region_name(node, 3));
+            options
+        })?;
+        let members = "SELECT count(*) FROM atoll.group_members WHERE role IN ('leader', 'follower')";
+        console.await_number(1, members, 24)?;
+        fail_a_build(console, "WITH (replication = 'global')")?;
+        // The second region gets a new group on node 2. The invalid index keeps the table out of it.
+        kill(console, 5)?;
+        console.query(1, "REMOVE NODE 5")?;
+        console.await_number(
+            1,
+            "SELECT count(*) FROM atoll.groups WHERE name LIKE 'region2%' AND leader IS NOT NULL",
+            1,
+        )?;
+        kill(console, 2)?;
+        console.query(1, "DROP INDEX t_u")?;
+        console.await_number(1, "SELECT count(*) FROM atoll.layout_changes WHERE last_error LIKE '%region2%'", 1)?;
+        console.query(1, "REMOVE NODE 2")?;
+        console.await_number(1, "SELECT count(*) FROM t", 2)
+    })
+}
+
+#[test]
 fn two_lost_replicas_of_a_table_with_an_invalid_index_are_rebuilt() -> Result<(), String> {
     child::run(RUN, |seed| {
         let console = &mut Console::start(world(seed), 5)?;
