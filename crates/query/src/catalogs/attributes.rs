@@ -60,13 +60,21 @@ pub(super) struct Attribute<'a> {
     pub collation: Option<CollationRef>,
     /// The definition, if the relation is a table.
     pub stored: Option<&'a Column>,
+    /// True if the relation is a partition that has a NOT NULL on the column, or is under one that has.
+    is_required_by_partition: bool,
 }
 
 impl<'a> Attribute<'a> {
     pub fn of(cx: &Context<'_>, class: &Class<'a>) -> Vec<Self> {
         let relations = cx.reader.relations;
         let mut all = match (class.table, &class.index) {
-            (Some(entry), _) => list(entry.columns().into_iter().map(|column| Self::of_column(cx, column))),
+            (Some(entry), _) => {
+                let required = entry.not_null_columns();
+                list(entry.columns().into_iter().map(|column| Attribute {
+                    is_required_by_partition: required.contains(&column.name),
+                    ..Self::of_column(cx, column)
+                }))
+            }
             (_, Some(index)) => Attribute::of_index(cx, index),
             _ if class.kind == 'c' => {
                 let row = relations.resolve_type(TypeRef::new(class.oid)).and_then(|ty| ty.row);
@@ -86,7 +94,7 @@ impl<'a> Attribute<'a> {
     }
 
     fn new(name: &str, ty: Type) -> Self {
-        Attribute { name: name.into(), number: 0, ty, collation: None, stored: None }
+        Attribute { name: name.into(), number: 0, ty, collation: None, stored: None, is_required_by_partition: false }
     }
 
     pub fn of_column(cx: &Context<'_>, column: &'a Column) -> Self {
@@ -120,7 +128,7 @@ impl<'a> Attribute<'a> {
     }
 
     pub fn is_required(&self) -> bool {
-        self.stored.is_some_and(|column| column.not_null)
+        self.is_required_by_partition || self.stored.is_some_and(|column| column.not_null)
     }
 
     pub fn is_generated(&self) -> bool {

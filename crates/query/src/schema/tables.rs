@@ -3,6 +3,7 @@
 //! Invariant: the binder sees no hidden column, except for `xmin` in a statement that reads it.
 
 use crate::names::{self, PUBLIC};
+use crate::system::partition_not_null;
 use crate::{collations, user_types};
 use atoll_model::{Catalog, ColumnId, Error, ExactType, Generated, Result, SqlType, Table};
 use atoll_sql::algebra::{self, ColumnDefault, UniqueKey};
@@ -102,9 +103,18 @@ pub(super) fn stored_table(catalog: &Catalog, table: &Table, schema: &str, name:
             && let Some(index) = visible.iter().position(|column| check.expression == not_null_condition(&column.name))
         {
             translated.pending_not_null.push((Name::from(&check.name), index));
+        } else if let Some(required) = partition_not_null::column_of(table, check)
+            && let Some(index) = visible.iter().position(|column| column.name == required)
+        {
+            translated.pending_not_null.push((Name::from(&check.name), index));
         }
     }
-    translated.checks.sort_by(|(a, _), (b, _)| a.cmp(b));
+    // As in PostgreSQL, NOT NULL is tested first, in the order of the columns.
+    let not_null = &translated.pending_not_null;
+    translated.checks.sort_by_cached_key(|(name, _)| {
+        let column = not_null.iter().find(|(own, _)| own == name).map_or(usize::MAX, |(_, index)| *index);
+        (column, name.clone())
+    });
     Ok(translated)
 }
 

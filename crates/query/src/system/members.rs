@@ -4,6 +4,7 @@
 //!
 //! Invariant: the OID of an index or constraint consists of its relation's ID and its number in the table.
 
+use super::partition_not_null;
 use atoll_model::{
     Catalog, Check, Column, ColumnId, Deferral, ForeignKey, Fragment, GLOBAL_PARAMETER, IndexDefinition, KeySource,
     ObjectId, RelationId, RelationName, Table, TableProperties, Tag, Trigger, choose_name,
@@ -240,7 +241,8 @@ impl<'a> TableEntry<'a> {
             let index = indexes.iter().find(|index| index.stored_name == name.as_str());
             (name, index.map(|index| ConstraintKind::Index(Box::new(index.clone()))))
         });
-        let checks = table.checks.iter().map(|check| (&check.name, Some(ConstraintKind::Check(check))));
+        let checks = table.checks.iter().filter(|check| !partition_not_null::is_stored_in(table, check));
+        let checks = checks.map(|check| (&check.name, Some(ConstraintKind::Check(check))));
         let foreign = table.foreign_keys.iter().map(|key| (&key.name, Some(ConstraintKind::Foreign(key))));
         let others = checks.chain(foreign).filter(|(name, _)| !table.is_hidden_constraint(name));
         let entries = (0..).zip(keys.chain(others)).filter_map(|(number, (name, kind))| {
@@ -255,6 +257,15 @@ impl<'a> TableEntry<'a> {
     /// Returns the visible columns in the entry's own order.
     pub fn columns(self) -> Vec<&'a Column> {
         self.table.listed_columns(self.ordered_position())
+    }
+
+    /// Returns the columns that are NOT NULL by a constraint of this partition, or of a partition above it.
+    pub fn not_null_columns(self) -> Vec<String> {
+        // This spares most partitions the search for their position.
+        if self.table.partition_members.is_empty() {
+            return vec![];
+        }
+        partition_not_null::columns(self.table, self.position())
     }
 
     /// Returns true for a partition with its own order of columns, and therefore its own row type.

@@ -20,6 +20,7 @@ pub(crate) mod measures;
 pub(crate) mod members;
 pub(crate) mod naming;
 pub(crate) mod operator_classes;
+pub mod partition_not_null;
 pub(crate) mod print;
 pub(crate) mod publications;
 pub(crate) mod reader;

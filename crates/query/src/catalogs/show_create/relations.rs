@@ -79,6 +79,7 @@ pub(super) fn complete(cx: &Context<'_>, id: RelationId) -> Vec<String> {
     };
     all.extend(owning_column().map(|column| format!("ALTER SEQUENCE {name} OWNED BY {column}")));
     if let Some(table) = catalog.tables().get(&id).filter(|_| !catalog.topics().contains_key(&id)) {
+        all.extend(TableEntry::of(catalog, table).with_partitions().into_iter().flat_map(|own| not_null(cx, own)));
         let constraints =
             TableEntry::of(catalog, table).with_partitions().into_iter().flat_map(TableEntry::constraints);
         for own in constraints.filter(|own| own.parent.is_none() && !is_inline(own)) {
@@ -100,6 +101,16 @@ pub(super) fn complete(cx: &Context<'_>, id: RelationId) -> Vec<String> {
     }
     all.extend(super::access::extension_dependencies(cx, id));
     all
+}
+
+/// Returns the statements for the NOT NULL constraints that a partition does not inherit.
+fn not_null(cx: &Context<'_>, entry: TableEntry<'_>) -> Vec<String> {
+    let inherited = entry.parent().map(TableEntry::not_null_columns).unwrap_or_default();
+    let columns = entry.not_null_columns().into_iter().filter(|column| !inherited.contains(column));
+    list(columns.map(|column| {
+        let name = entry.name();
+        format!("ALTER TABLE {} ALTER {} SET NOT NULL", cx.reader.relation(&name), quote_identifier(&column))
+    }))
 }
 
 /// Returns the statements that make indexes global or keep them local, where the user has chosen.

@@ -5,6 +5,7 @@
 
 use super::{not_null, validation};
 use atoll_model::{Catalog, Error, ErrorKind, ObjectId, Result, Table};
+use atoll_query::system::partition_not_null;
 use atoll_sql::syntax::tree::{ColumnAction, Constraint, ConstraintKind, ObjectAction, TableAction, TriggerSelection};
 
 const HINT: &str = "Do not specify the ONLY keyword.";
@@ -84,7 +85,9 @@ impl<'a> PartitionedTable<'a> {
 
     fn check_column_action(&self, name: &str, action: &ColumnAction) -> Result<()> {
         let Some(position) = self.table.position_of(name) else { return Ok(()) };
-        let is_not_null = self.table.columns[position].not_null;
+        let partition = self.fragment.and_then(|own| self.table.fragments.position_of(own));
+        let is_not_null = self.table.columns[position].not_null
+            || partition_not_null::columns(self.table, partition).iter().any(|own| own == name);
         let reject_identity = |change: &str| Err(invalid(&format!("cannot {change} of only the partitioned table")));
         match action {
             ColumnAction::SetType { .. } => {

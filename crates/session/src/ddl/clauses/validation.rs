@@ -8,6 +8,7 @@ use atoll_model::{Catalog, Error, ErrorKind, ForeignKey, RelationName, Result, S
 use atoll_query::access::Identity;
 use atoll_query::names::PUBLIC;
 use atoll_query::schema;
+use atoll_query::system::partition_not_null;
 use atoll_sql::syntax::tree::{Alias, Expr, ExprKind, FromItem, Query, TypeName};
 use atoll_sql::syntax::{build, parse_expression};
 
@@ -102,7 +103,13 @@ pub(crate) fn is_valid(table: &Table, name: &str) -> bool {
 pub(crate) fn constraint(catalog: &Catalog, table: &Table, name: &str, role: &str) -> Result<Option<DdlStep>> {
     let rows = table.name.sibling(table.partition_member(name).map_or(table.name.as_str(), |member| &member.fragment));
     if let Some(found) = table.checks.iter().find(|check| check.name == name) {
-        return check(catalog, &rows, role, name, &found.expression).map(Some);
+        let mut step = check(catalog, &rows, role, name, &found.expression)?;
+        if let Some(column) = partition_not_null::column_of(table, found)
+            && let DdlStep::Check { error, .. } = &mut step
+        {
+            *error = contains_nulls(&rows, &column);
+        }
+        return Ok(Some(step));
     }
     let key = table.foreign_keys.iter().find(|key| key.name == name);
     Ok(key.and_then(|key| Some(foreign_key(catalog, table, &rows, catalog.tables().get(&key.parent)?, key))))

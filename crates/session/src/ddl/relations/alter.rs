@@ -6,7 +6,8 @@
 use super::add_column;
 use super::column_type::{self, TypeChange};
 use super::{
-    alter_column, alter_constraint, alter_options, object_names, partition, partition_member, replica_identity,
+    alter_column, alter_constraint, alter_options, object_names, partition, partition_member, partition_not_null,
+    replica_identity,
 };
 use crate::ddl::admin::{cascade, rename};
 use crate::ddl::clauses::not_null;
@@ -315,6 +316,12 @@ fn alter_fragment(
             check_detach_mode(*mode, &name.name)?;
             partition::detach(binder, table, table.fragments.position_of(fragment), name, bound)
         }
+        TableAction::AlterColumn { name, action, .. } if matches!(**action, ColumnAction::SetNotNull) => {
+            partition_not_null::set(binder, table, fragment, &name.name, None, bound)
+        }
+        TableAction::AlterColumn { name, action, .. } if matches!(**action, ColumnAction::DropNotNull) => {
+            partition_not_null::remove(table, fragment, &name.name, bound)
+        }
         // A dump repeats the defaults of a table for each partition.
         TableAction::AlterColumn { action, .. } if matches!(**action, ColumnAction::SetDefault(_)) => {
             bound.warning("01000", format!("SET DEFAULT has no effect: \"{fragment}\" has the defaults of its table"));
@@ -344,6 +351,9 @@ fn change_constraint(
     };
     match action {
         TableAction::DropConstraint { cascade, .. } => {
+            if let Some((fragment, column)) = fragment.zip(partition_not_null::column_of(table, &stored)) {
+                return partition_not_null::remove(table, fragment, &column, bound);
+            }
             cascade::drop_with_dependents(binder, &[ObjectId::Constraint(table.id, stored)], *cascade, bound)
         }
         TableAction::AlterConstraint { attributes, .. } => {

@@ -2,7 +2,7 @@
 //!
 //! Invariant: a constraint is committed as valid only after a query has verified that every row satisfies it.
 
-use super::{alter_column, alter_options, merged_constraints, partition_member};
+use super::{alter_column, alter_options, merged_constraints, partition_member, partition_not_null};
 use crate::ddl::admin::dependents;
 use crate::ddl::clauses::not_null;
 use crate::ddl::clauses::validation;
@@ -182,12 +182,7 @@ pub(super) fn add_resolved(
         (TableConstraint::PrimaryKey { name, columns }, Some(fragment)) => {
             for own in column::visible(table).filter(|own| !own.not_null && columns.contains(&own.name)) {
                 let (binder, table) = preview.table_after(bound, &table.name)?;
-                let condition = build::is_not_null(build::column(&own.name));
-                // A dump has this constraint before the key.
-                if !partition_member::has_check(table, fragment, &condition.to_string()) {
-                    let check = TableConstraint::Check { name: None, expr: &condition };
-                    add_resolved(&binder, table, Some(fragment), check, validator, bound)?;
-                }
+                partition_not_null::set(&binder, table, fragment, &own.name, None, bound)?;
             }
             let (binder, table) = preview.table_after(bound, &table.name)?;
             let definition = IndexDefinition { primary: true, ..IndexDefinition::plain(&columns, true) };
@@ -207,7 +202,7 @@ pub(super) fn add_resolved(
             {
                 constant_condition = Some(check.expression.clone());
             }
-            let expression = partition_member::guard_check(binder.catalog, table, fragment, check.expression)?;
+            let expression = partition_member::guard_check(binder.catalog, table, fragment, 1, check.expression)?;
             bound.alter(table, TableChange::AddCheck { name: name.clone(), expression });
             (name, 1)
         }
@@ -298,7 +293,7 @@ pub(super) fn set_deferral(
     Ok(())
 }
 
-/// Binds `ADD NOT NULL name`. Plans rely on a column's NOT NULL, so one that exempts some rows becomes a CHECK.
+/// Binds `ADD NOT NULL name`. Plans rely on a column's NOT NULL, so one that is NOT VALID becomes a CHECK.
 pub(super) fn add_not_null(
     binder: &Binder<'_>,
     table: &Table,
@@ -308,13 +303,16 @@ pub(super) fn add_not_null(
     bound: &mut BoundDdl,
 ) -> Result<()> {
     column::find(table, name)?;
-    if syntax.attributes.not_valid || fragment.is_some() {
+    if syntax.attributes.not_valid {
         let default = || choose_name(&table.name, name, "not_null", |name| table.has_constraint(name));
         let expr = &build::is_not_null(build::column(name));
         let check =
             TableConstraint::Check { name: Some(syntax.name.as_deref().map_or_else(default, str::to_owned)), expr };
-        let validator = (!syntax.attributes.not_valid).then_some(&*binder.identity.current_user);
-        return add_resolved(binder, table, fragment, check, validator, bound);
+        return add_resolved(binder, table, fragment, check, None, bound);
+    }
+    if let Some(fragment) = fragment {
+        let declared = syntax.name.as_deref().map(str::to_owned);
+        return partition_not_null::set(binder, table, fragment, name, declared, bound);
     }
     alter_column::alter_column(binder, table, name, &ColumnAction::SetNotNull, bound)?;
     if let Some(change) = not_null::naming(syntax, None) {

@@ -1,7 +1,7 @@
 //! Declares the triggers, indexes and constraints of one table again on another table, or on one of its partitions.
 
 use super::partition_rows::CreatedIndex;
-use super::{alter_constraint, partition_member};
+use super::{alter_constraint, partition_member, partition_not_null};
 use crate::ddl::clauses::validation;
 use crate::ddl::names::column_names;
 use crate::ddl::steps::CatalogPreview;
@@ -10,7 +10,7 @@ use crate::ddl::table_parts::table_constraint::TableConstraint;
 use crate::ddl::{Binder, BoundDdl};
 use atoll_model::{
     Catalog, CatalogCommand, Error, ForeignKey, NewForeignKey, NewIndex, RelationId, RelationName, Result, RuleChange,
-    Table, Trigger, TriggerPartition,
+    Table, TableChange, Trigger, TriggerPartition,
 };
 use atoll_sql::syntax::parse_expression;
 
@@ -39,6 +39,12 @@ pub(super) fn copy_trigger(
 /// Returns true if `table` has a declared fragment of this name.
 pub(super) fn has_partition(catalog: &Catalog, table: &RelationName, name: &str) -> bool {
     catalog.fragment(table.sibling(name)).is_some_and(|(owner, _)| owner.name == *table)
+}
+
+/// Returns the partition to which a member of `source` belongs, if `target` has that partition.
+fn owner_in<'s>(catalog: &Catalog, target: &RelationName, source: &'s Table, member: &str) -> Option<&'s str> {
+    let own = source.partition_member(member)?.fragment.as_str();
+    has_partition(catalog, target, own).then_some(own)
 }
 
 /// Adds the selected indexes and constraints of `source` to the table `target`, or to only its `fragment`.
@@ -78,8 +84,7 @@ pub(super) fn add_members(
     let mut add = |name: &str, constraint: TableConstraint<'_>| -> Result<()> {
         let (binder, table) = preview.table_after(bound, target)?;
         let is_valid = validation::is_valid(source, name);
-        let own = source.partition_member(name).map(|member| member.fragment.as_str());
-        let fragment = own.filter(|own| has_partition(binder.catalog, target, own)).or(fragment);
+        let fragment = owner_in(binder.catalog, target, source, name).or(fragment);
         let is_index = matches!(constraint, TableConstraint::Unique(_));
         let first = bound.steps.len();
         validation::with_stored_path(&binder, |binder| {
@@ -115,13 +120,36 @@ pub(super) fn add_members(
         let index = NewIndex::declare(free(name), definition, source.has_constraint(name));
         add(name, TableConstraint::Unique(index))?;
     }
+    let mut not_null = vec![];
     for check in source.checks.iter().filter(|check| is_selected(&check.name)) {
+        if let Some(column) = partition_not_null::column_of(source, &check.name) {
+            not_null.push((check, column));
+            continue;
+        }
         let condition = partition_member::without_guards(source, &check.name, &check.expression).unwrap_or_default();
         add(&check.name, TableConstraint::Check { name: kept(&check.name), expr: &parse_expression(&condition)? })?;
     }
     for key in source.foreign_keys.iter().filter(|key| is_selected(&key.name)) {
         let new = NewForeignKey { name: kept(&key.name), ..declaration(binder.catalog, source, key)? };
         add(&key.name, TableConstraint::ForeignKey(new))?;
+    }
+    for (check, column) in not_null {
+        let (binder, table) = preview.table_after(bound, target)?;
+        let name = partition_not_null::declared_name(check);
+        let first = bound.steps.len();
+        if let Some(own) = owner_in(binder.catalog, target, source, &check.name).or(fragment) {
+            let name = name.map(|name| partition_member::free_name(table, own, &name));
+            partition_not_null::set(&binder, table, own, &column, name, bound)?;
+        } else {
+            bound.steps.push(validation::not_null(binder.catalog, target, &column));
+            bound.alter(table, TableChange::SetNotNull { column: column.clone(), not_null: true });
+            if let Some(name) = name {
+                bound.alter(table, TableChange::NameNotNull { column, name });
+            }
+        }
+        if rows == Rows::Kept {
+            alter_constraint::skip_validation(first, bound);
+        }
     }
     // The user has not declared these members anew, and has seen their notices before.
     bound.notices.truncate(earlier_notices);

@@ -15,6 +15,7 @@ mod merged_constraints;
 pub(crate) mod object_names;
 mod partition;
 pub(super) mod partition_member;
+mod partition_not_null;
 mod partition_rows;
 mod rebinding;
 mod replica_identity;

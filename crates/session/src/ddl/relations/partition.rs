@@ -6,12 +6,11 @@
 
 use super::copied_members::{Rows, add_members, copy_trigger, declaration};
 use super::partition_rows::{self, Attachment, TransferSteps};
-use super::{alter_constraint, carry_over, partition_member, replica_identity};
+use super::{alter_constraint, carry_over, partition_member, partition_not_null, replica_identity};
 use crate::ddl::admin::cascade;
 use crate::ddl::clauses::validation;
 use crate::ddl::names::{column_names, wrong_kind};
 use crate::ddl::steps::CatalogPreview;
-use crate::ddl::table_parts::table_constraint::TableConstraint;
 use crate::ddl::table_parts::{column, fragment, like, partition_key, rebuild, typed};
 use crate::ddl::{Binder, BoundDdl, DdlStep, object, table_name, undefined_table};
 use atoll_model::{
@@ -40,7 +39,7 @@ pub(super) fn attach(
     let child = catalog.table(&name).ok_or_else(is_attached)?;
     let bounds = fragment::bounds(binder, &table.level(parent), &partition.bound)?;
     check_can_attach(catalog, table, child)?;
-    check_columns(table, child)?;
+    check_columns(table, parent, child)?;
     atoll_model::check_bounds(&table.level(parent), &name, &bounds)?;
     carry_over::warn_of_losses(catalog, table, child, bound);
     let is_own = |member: &str| !is_inherited(catalog, table, parent, child, member);
@@ -135,15 +134,12 @@ pub(super) fn attach(
     let indexes = add_members(&preview.after(bound)?, child, is_own, &table.name, Some(&name), Rows::Kept, bound)?;
     let (after, attached) = preview.table_after(bound, &table.name)?;
     carry_over::annotations(catalog, after.catalog, child, attached, &name, bound);
-    // Columns belong to the table, so a NOT NULL of only the partition becomes a CHECK constraint. It comes last,
-    // so that it takes no name of a declared constraint.
     for own in column::visible(child).filter(|own| own.not_null) {
         let (binder, table) = preview.table_after(bound, &table.name)?;
-        if !column::find(table, &own.name)?.not_null {
-            let check = TableConstraint::Check { name: None, expr: &build::is_not_null(build::column(&own.name)) };
-            let owner = binder.catalog.security().owner_of(table.id);
+        if !partition_not_null::is_required(table, parent, &own.name) {
+            let declared = own.not_null_name.as_deref().map(|given| partition_member::free_name(table, &name, given));
             let first = bound.steps.len();
-            alter_constraint::add_resolved(&binder, table, Some(&name), check, Some(owner), bound)?;
+            partition_not_null::set(&binder, table, &name, &own.name, declared, bound)?;
             alter_constraint::skip_validation(first, bound);
         }
     }
@@ -271,7 +267,7 @@ fn check_can_copy(catalog: &Catalog, table: &Table) -> Result<()> {
     atoll_model::check_can_rebuild(catalog, table)
 }
 
-fn check_columns(table: &Table, child: &Table) -> Result<()> {
+fn check_columns(table: &Table, parent: Option<usize>, child: &Table) -> Result<()> {
     let mismatch = |message: String| Err(Error::new(ErrorKind::DatatypeMismatch, message));
     if let Some(extra) = column::visible(child).find(|column| table.position_of(&column.name).is_none()) {
         return mismatch(format!(
@@ -292,7 +288,7 @@ fn check_columns(table: &Table, child: &Table) -> Result<()> {
             Ok(own) if (&own.collation, &own.expression) != (&column.collation, &column.expression) => {
                 return mismatch(format!("column \"{name}\" in child table has another collation or expression"));
             }
-            Ok(own) if column.not_null && !own.not_null => {
+            Ok(own) if !own.not_null && partition_not_null::is_required(table, parent, name) => {
                 return mismatch(format!("column \"{name}\" in child table must be marked NOT NULL"));
             }
             Ok(_) => {}

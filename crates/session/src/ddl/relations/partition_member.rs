@@ -90,17 +90,6 @@ fn has_own_primary_key(table: &Table, fragment: &str) -> bool {
     members.any(|own| table.declared_indexes().any(|index| index.name == own.name) && table.is_primary_key(&own.name))
 }
 
-/// Returns true if a valid CHECK constraint that applies to a fragment has this condition.
-pub(super) fn has_check(table: &Table, fragment: &str, condition: &str) -> bool {
-    let position = table.fragments.position_of(fragment);
-    table.checks.iter().any(|own| {
-        !own.not_valid
-            && !table.is_hidden_constraint(&own.name)
-            && table.applies_to(&own.name, position)
-            && without_guards(table, &own.name, &own.expression).as_deref() == Some(condition)
-    })
-}
-
 /// Returns an index with this definition that a fragment inherits.
 fn inherited_index<'t>(
     table: &'t Table,
@@ -206,17 +195,27 @@ pub(super) fn stored_name(table: &Table, fragment: Option<&str>, name: String) -
     }
 }
 
-/// Restricts the condition of a CHECK constraint to `fragment`, with one guard.
+/// Returns the name under which a constraint that moves to a fragment is stored. Any other constraint may have its name.
+pub(super) fn free_name(table: &Table, fragment: &str, name: &str) -> String {
+    let is_taken = |name: &str| table.has_constraint(name);
+    if is_taken(name) { choose_name(fragment, name, "part", is_taken) } else { name.to_owned() }
+}
+
+/// Restricts the condition of a CHECK constraint to `fragment`, with `count` guards. Only the first one tests
+/// the bounds.
 pub(super) fn guard_check(
     catalog: &Catalog,
     table: &Table,
     fragment: Option<&str>,
+    count: usize,
     condition: String,
 ) -> Result<String> {
     let Some(fragment) = fragment else { return Ok(condition) };
     let operand = Box::new(build::and(guards(catalog, table, fragment)?));
-    let is_outside = ExprKind::Is { operand, test: IsTest::True, negated: true }.into();
-    Ok(Expr::from(ExprKind::Or(vec![is_outside, parse_expression(&condition)?])).to_string())
+    let mut operands = vec![Expr::from(ExprKind::Is { operand, test: IsTest::True, negated: true })];
+    operands.resize(count, build::boolean(false));
+    operands.push(parse_expression(&condition)?);
+    Ok(Expr::from(ExprKind::Or(operands)).to_string())
 }
 
 /// Returns conditions that together hold for exactly the rows of a fragment. None of them is an AND or an OR.
@@ -299,7 +298,7 @@ pub(crate) fn renewed_guards(
         let fragment = member.fragment.as_str();
         if let Some(check) = table.checks.iter().find(|check| check.name == *name) {
             let condition = without_guards(table, name, &check.expression).unwrap_or_default();
-            let text = guard_check(after, table, Some(fragment), condition)?;
+            let text = guard_check(after, table, Some(fragment), member.guards, condition)?;
             replacements.push((ObjectId::Constraint(table.id, name.clone()), vec![text]));
         } else if let Some(index) = table.indexes.iter().find(|index| index.name == *name) {
             // The predicate is the last of the texts.
@@ -341,8 +340,10 @@ fn bounds_guards(catalog: &Catalog, keys: &[&Column], bounds: &FragmentBounds, f
             }
             Ok(all)
         }
-        _ => Err(Error::unsupported(format!("fragment \"{fragment}\" cannot have its own CHECK or unique constraint"))
-            .detail("This requires list or range partitioning.")),
+        _ => Err(Error::unsupported(format!(
+            "fragment \"{fragment}\" cannot have its own CHECK, NOT NULL or unique constraint"
+        ))
+        .detail("This requires list or range partitioning.")),
     }
 }
 

@@ -3,7 +3,7 @@
 //! Invariant: whatever reads or writes the rows comes before the first step that locks the partitioned table. An
 //! attached table is first made to fit, by ordinary DDL that blocks only its own writers.
 
-use super::partition_member;
+use super::{partition_member, partition_not_null};
 use crate::ddl::clauses::{collation, generated, validation};
 use crate::ddl::names::column_names;
 use crate::ddl::steps::CatalogPreview;
@@ -222,6 +222,10 @@ impl Attachment<'_> {
         let catalog = binder.catalog;
         let owner = catalog.security().owner_of(table.id);
         for check in table.checks.iter().filter(|own| !own.not_valid && table.applies_to(&own.name, self.parent())) {
+            // The attached table must have each NOT NULL of its parent.
+            if partition_not_null::column_of(table, &check.name).is_some() {
+                continue;
+            }
             let condition = partition_member::without_guards(table, &check.name, &check.expression).unwrap_or_default();
             if !child.checks.iter().any(|own| !own.not_valid && own.expression == condition) {
                 bound.steps.push(validation::check(catalog, &child.name, owner, &check.name, &condition)?);

@@ -9,6 +9,7 @@ use crate::ddl::names::column_names;
 use atoll_model::{
     Column, Generated, NewColumn, NewIndex, NewSequence, NewTable, RelationName, Result, Sequence, Table, Tag, Zone,
 };
+use atoll_query::system::partition_not_null;
 use atoll_sql::syntax::build;
 use atoll_sql::syntax::tree::LikeOption;
 
@@ -62,8 +63,11 @@ pub(crate) fn copy_definition(
     if binder.is_upgraded && catalog.placement().has_declared_fragments(source) {
         table.numbered_like = Some(source.name.clone());
     }
+    let required = partition_not_null::columns(source, position);
     for original in source.listed_columns(position) {
-        column::append(&mut table.columns, copy_column(binder, &table.name, source, original, options)?)?;
+        let mut copy = copy_column(binder, &table.name, source, original, options)?;
+        copy.not_null |= required.contains(&original.name);
+        column::append(&mut table.columns, copy)?;
     }
     let is_shared = |name: &str| source.partition_member(name).is_none() && !source.is_hidden_constraint(name);
     if includes(options, LikeOption::Constraints) {
