@@ -8,7 +8,7 @@ use super::ownership::{name_of, owns};
 use super::{Binder, endpoint_name, plain_name, routine, undefined_table};
 use atoll_model::{
     AuxiliaryKind, Catalog, Error, ErrorKind, NamedObject, ObjectId, RelationId, RelationName, Result, RoutineKind,
-    Securable, Table, TypeKind,
+    Securable, Table, TypeKind, choose_name,
 };
 use atoll_query::routines;
 use atoll_query::system::partition_not_null;
@@ -226,15 +226,49 @@ pub(super) fn constraint(
     part(catalog, ObjectKind::Constraint, parent, name)
 }
 
+/// A generated name that had to be truncated keeps at least this many bytes of each of its two parts.
+const MIN_TRUNCATED_PART: usize = 24;
+
 /// Returns the stored name of a constraint that applies to all rows of a fragment, or else of the table.
 ///
 /// A table stores the constraints of all its fragments, so one gets a prefix if another fragment uses its name. It is
-/// still found by the declared name, unless the stored one was truncated and may stand for several.
+/// still found by the declared name, unless the stored one [may stand for several](possible_constraint).
 pub(super) fn stored_constraint(table: &Table, fragment: Option<&str>, name: &str) -> Option<String> {
     let position = fragment.and_then(|own| table.fragments.position_of(own));
-    let prefixed = fragment.map(|own| format!("{own}_{name}_part"));
-    let mut candidates = std::iter::once(name.to_owned()).chain(prefixed);
-    candidates.find(|stored| table.has_constraint(stored) && table.applies_to(stored, position))
+    if table.has_constraint(name) && table.applies_to(name, position) {
+        return Some(name.to_owned());
+    }
+    let fragment = fragment?;
+    let is_prefixed = |stored: &str| {
+        let Some((stem, label)) = split_label(stored) else { return false };
+        stem == format!("{fragment}_{name}")
+            || (name.len() < MIN_TRUNCATED_PART && stored == choose_name(fragment, name, label, |_| false))
+    };
+    let mut members = table.partition_members.iter().filter(|member| member.fragment == fragment);
+    let found = members.find(|member| is_prefixed(&member.name) && table.has_constraint(&member.name))?;
+    Some(found.name.clone())
+}
+
+/// Returns a constraint of a fragment, or else of the table, that may have been declared as `name`. The stored name no
+/// longer proves that if it was truncated, or if its partition has been renamed or detached.
+pub(super) fn possible_constraint<'t>(table: &'t Table, fragment: Option<&str>, name: &str) -> Option<&'t str> {
+    let position = fragment.and_then(|own| table.fragments.position_of(own));
+    let is_possible = |stored: &str| {
+        let Some((stem, label)) = split_label(stored) else { return false };
+        if table.partition_member(stored).is_none() {
+            return stored == choose_name(&table.name, name, label, |_| false);
+        }
+        let mut tails = stem.match_indices('_').map(|(at, _)| &stem[at + 1..]);
+        tails.any(|tail| tail == name || (tail.len() >= MIN_TRUNCATED_PART && name.starts_with(tail)))
+    };
+    let checks = table.checks.iter().map(|check| check.name.as_str());
+    let mut names = checks.chain(table.foreign_keys.iter().map(|key| key.name.as_str()));
+    names.find(|stored| is_possible(stored) && table.applies_to(stored, position))
+}
+
+/// Splits the label, `part` and an optional number, from a constraint's name that has a prefix.
+fn split_label(stored: &str) -> Option<(&str, &str)> {
+    stored.rsplit_once('_').filter(|(_, label)| label.trim_end_matches(|c: char| c.is_ascii_digit()) == "part")
 }
 
 /// Returns true if a fragment has a constraint because its parent has it.

@@ -342,6 +342,13 @@ fn change_constraint(
 ) -> Result<()> {
     let Some(stored) = object::stored_constraint(table, fragment, name) else {
         let relation = fragment.unwrap_or(table.name.as_str());
+        if let Some(stored) = object::possible_constraint(table, fragment, name) {
+            return Err(Error::unsupported(format!(
+                "cannot identify constraint \"{name}\" of relation \"{relation}\""
+            ))
+            .detail(format!("It may have been renamed to \"{stored}\" because another partition used its name."))
+            .hint("Use the new name, or rename that constraint."));
+        }
         let message = format!("constraint \"{name}\" of relation \"{relation}\" does not exist");
         if matches!(action, TableAction::DropConstraint { if_exists: true, .. }) {
             bound.notice("00000", format!("{message}, skipping"));

@@ -106,6 +106,13 @@ pub(super) fn add_members(
         let is_taken = binder.catalog.table(target).is_some_and(|table| is_shared(table, name));
         (!is_taken).then(|| name.to_owned())
     };
+    // In a partition, a CHECK constraint or foreign key gets a prefix instead, so that its own name still finds it.
+    let renamed = |name: &str| {
+        kept(name).or_else(|| {
+            let own = owner_in(binder.catalog, target, source, name).or(fragment)?;
+            Some(partition_member::free_name(binder.catalog.table(target)?, own, name))
+        })
+    };
     let free = |name: &str| kept(name).filter(|name| !binder.catalog.names().contains_key(&target.sibling(name)));
     // The rows may violate an index whose concurrent build has failed.
     let is_left_out =
@@ -127,10 +134,10 @@ pub(super) fn add_members(
             continue;
         }
         let condition = partition_member::without_guards(source, &check.name, &check.expression).unwrap_or_default();
-        add(&check.name, TableConstraint::Check { name: kept(&check.name), expr: &parse_expression(&condition)? })?;
+        add(&check.name, TableConstraint::Check { name: renamed(&check.name), expr: &parse_expression(&condition)? })?;
     }
     for key in source.foreign_keys.iter().filter(|key| is_selected(&key.name)) {
-        let new = NewForeignKey { name: kept(&key.name), ..declaration(binder.catalog, source, key)? };
+        let new = NewForeignKey { name: renamed(&key.name), ..declaration(binder.catalog, source, key)? };
         add(&key.name, TableConstraint::ForeignKey(new))?;
     }
     for (check, column) in not_null {

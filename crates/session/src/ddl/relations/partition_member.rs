@@ -195,7 +195,7 @@ pub(super) fn stored_name(table: &Table, fragment: Option<&str>, name: String) -
     }
 }
 
-/// Returns the name under which a constraint that moves to a fragment is stored. Any other constraint may have its name.
+/// Returns the stored name of a constraint that moves to a fragment. It gets a prefix if any constraint has its name.
 pub(super) fn free_name(table: &Table, fragment: &str, name: &str) -> String {
     let is_taken = |name: &str| table.has_constraint(name);
     if is_taken(name) { choose_name(fragment, name, "part", is_taken) } else { name.to_owned() }
