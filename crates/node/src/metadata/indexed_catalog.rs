@@ -1,6 +1,6 @@
 //! A catalog with the lookups that the write path needs for every row.
 
-use crate::rows::references::Padding;
+use crate::rows::references::KeyComparison;
 pub(crate) use atoll_model::Dependents;
 use atoll_model::{Catalog, ForeignKey, Fragmentation, Lookups, Table};
 use std::ops::Deref;
@@ -32,19 +32,19 @@ impl IndexedCatalog {
         if !self.placement().is_foreign_key_co_located(child, parent, key) {
             return false;
         }
-        let padding = Padding::of_key(child, key, parent);
+        let comparison = KeyComparison::of_key(&self.catalog, child, key, parent);
         let is_stored_with_parent = match child.fragmentation {
             Fragmentation::Derived { parent, direct: false, .. } => parent == key.parent,
             _ => false,
         };
-        if !padding.is_ignored() || is_stored_with_parent {
+        if comparison.is_plain() || is_stored_with_parent {
             return true;
         }
-        // Trailing spaces can place a row in another fragment than its parent, so only the other columns count.
-        let columns = padding.exact_columns(&key.columns);
-        let parent_columns = padding.exact_columns(&key.parent_columns);
-        let exact = ForeignKey { columns, parent_columns, ..key.clone() };
-        self.placement().is_foreign_key_co_located(child, parent, &exact)
+        // Trailing spaces or a sign can place a row in another fragment than its parent, so only other columns count.
+        let columns = comparison.plain_columns(&key.columns);
+        let parent_columns = comparison.plain_columns(&key.parent_columns);
+        let plain = ForeignKey { columns, parent_columns, ..key.clone() };
+        self.placement().is_foreign_key_co_located(child, parent, &plain)
     }
 
     pub(crate) fn children(&self, parent: &Table) -> Option<&Dependents> {

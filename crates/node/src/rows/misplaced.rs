@@ -4,7 +4,7 @@
 //! Invariant: a row's fragment is determined only by the table's definition and, for derived tables, by the location of
 //! the parent row in the same snapshot.
 
-use super::references;
+use super::references::KeyComparison;
 use crate::rows::scan_columns;
 use atoll_model::{Error, FragmentBounds, Result, Value};
 use atoll_ports::digest::write_canonical;
@@ -24,6 +24,7 @@ const MAX_CACHED_PARENTS: usize = 100_000;
 pub(crate) struct ParentReplica {
     pub(crate) replica: Replica,
     pub(crate) branch: Arc<dyn Branch>,
+    pub(crate) comparison: KeyComparison,
 }
 
 /// Returns the rows of a replica that do not belong to its fragment. `parent` is required for fragments that are
@@ -104,9 +105,9 @@ impl ParentLookup {
         let mut uncached: HashMap<Vec<u8>, &Value> =
             values.map(|value| (Self::cache_key(replica, value), value)).collect();
         uncached.retain(|cache_key, value| !value.is_null() && !self.cache.contains_key(cache_key));
-        let ParentReplica { replica, branch } = &self.parent;
+        let ParentReplica { replica, branch, comparison } = &self.parent;
         let lookup = |(cache_key, value): (Vec<u8>, &Value)| -> BoxFuture<'_, Result<(Vec<u8>, bool)>> {
-            let key = references::convert_all([value], &replica.table, &replica.table.key);
+            let key = comparison.convert(std::slice::from_ref(value), &replica.table, &replica.table.key);
             let replica = replica.clone();
             let branch = branch.clone();
             async move {

@@ -1,52 +1,88 @@
 //! Values that pass between a referencing and a referenced column. The two columns represent a value differently if
 //! they have different numeric types, or if their types differ and one of them is exact. As in PostgreSQL, the type of
-//! the referenced column decides whether trailing spaces count: see [`Padding`].
+//! the referenced column decides whether trailing spaces count: see [`KeyComparison`].
 //!
 //! Invariant: a conversion returns an equal value or nothing. It never rounds.
 
-use atoll_model::{ColumnId, ExactType, ForeignKey, Result, SqlType, Table, Value, text};
+use atoll_model::{
+    Catalog, Column, ColumnId, ExactType, ForeignKey, Fragmentation, RelationId, Result, SqlType, Table, TypeKind,
+    Value, text,
+};
 use std::borrow::Cow;
 
-/// The columns of a foreign key in which trailing spaces are ignored, because a `text` or `varchar` column references a
-/// `char` column, or likewise for arrays. Several stored values of such a column reference the same row.
-#[derive(Clone, Copy)]
-pub(crate) struct Padding {
-    /// One bit for each position in the key, which has at most 32 columns.
-    ignored: u64,
+/// The object ID of the type `oid`.
+const OID_TYPE: u32 = 26;
+
+/// How a foreign key compares its columns. Each set has one bit for each position in the key, which has at most 32.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct KeyComparison {
+    /// The columns in which trailing spaces are ignored, because a `text` or `varchar` column references a `char`
+    /// column, or likewise for arrays. Several stored values of such a column reference the same row.
+    padded: u64,
+    /// The columns that pair an `oid` with an `integer` or a `smallint`. They are equal modulo 2^32.
+    wrapped: u64,
 }
 
-impl Padding {
-    pub(crate) fn of_key(child: &Table, key: &ForeignKey, parent: &Table) -> Self {
-        Padding::of_columns(child, key.compared_columns(), parent, key.compared_parent_columns())
+impl KeyComparison {
+    pub(crate) fn of_key(catalog: &Catalog, child: &Table, key: &ForeignKey, parent: &Table) -> Self {
+        Self::of_columns(catalog, child, key.compared_columns(), parent, key.compared_parent_columns())
     }
 
-    pub(crate) fn of_columns(child: &Table, columns: &[ColumnId], parent: &Table, referenced: &[ColumnId]) -> Self {
-        let mut ignored: u64 = 0;
+    /// Returns the comparison by which a derived table finds the parent of a row.
+    pub(crate) fn of_derivation(catalog: &Catalog, child: &Table, parent: &Table) -> Self {
+        let Fragmentation::Derived { column, parent_column, .. } = child.fragmentation else { return Self::default() };
+        Self::of_columns(catalog, child, &[column], parent, &[parent_column])
+    }
+
+    fn of_columns(
+        catalog: &Catalog,
+        child: &Table,
+        columns: &[ColumnId],
+        parent: &Table,
+        referenced: &[ColumnId],
+    ) -> Self {
+        let wraps = |integer: &Column, oid: &Column| {
+            matches!(integer.ty, SqlType::Int2 | SqlType::Int4) && is_oid(catalog, oid)
+        };
+        let mut comparison = Self::default();
         for (number, (own, other)) in columns.iter().zip(referenced).enumerate() {
-            if type_of(parent, *other).is_some_and(is_char)
-                && matches!(type_of(child, *own).map(element_type), Some(SqlType::Text | SqlType::Varchar(_)))
-            {
-                ignored |= 1 << number;
+            let Some((own, other)) = child.position(*own).zip(parent.position(*other)) else { continue };
+            let own = &child.columns[own];
+            let other = &parent.columns[other];
+            if is_char(&other.ty) && matches!(element_type(&own.ty), SqlType::Text | SqlType::Varchar(_)) {
+                comparison.padded |= 1 << number;
+            } else if wraps(own, other) || wraps(other, own) {
+                comparison.wrapped |= 1 << number;
             }
         }
-        Padding { ignored }
+        comparison
+    }
+
+    /// Returns true if a child always has the same values as its parent.
+    pub(crate) fn is_plain(self) -> bool {
+        self.padded == 0 && self.wrapped == 0
     }
 
     /// Returns true if any column ignores trailing spaces.
-    pub(crate) fn is_ignored(self) -> bool {
-        self.ignored != 0
+    pub(crate) fn has_padding(self) -> bool {
+        self.padded != 0
     }
 
-    pub(crate) fn is_ignored_in(self, number: usize) -> bool {
-        self.ignored & (1 << number) != 0
+    pub(crate) fn is_padded(self, number: usize) -> bool {
+        self.padded & (1 << number) != 0
     }
 
-    /// Given one item for each column of the key, returns those of the columns that do not ignore trailing spaces.
-    pub(crate) fn exact_columns<T: Clone>(self, items: &[T]) -> Vec<T> {
+    fn is_wrapped(self, number: usize) -> bool {
+        self.wrapped & (1 << number) != 0
+    }
+
+    /// Given one item for each column of the key, returns those of the columns in which a child always has the same
+    /// value as its parent.
+    pub(crate) fn plain_columns<T: Clone>(self, items: &[T]) -> Vec<T> {
         items
             .iter()
             .enumerate()
-            .filter(|(number, _)| !self.is_ignored_in(*number))
+            .filter(|(number, _)| !self.is_padded(*number) && !self.is_wrapped(*number))
             .map(|(_, own)| own.clone())
             .collect()
     }
@@ -55,7 +91,7 @@ impl Padding {
     pub(crate) fn trim(self, values: &mut [Value]) {
         for (number, value) in values.iter_mut().enumerate() {
             if let Value::Text(string) = value
-                && self.is_ignored_in(number)
+                && self.is_padded(number)
             {
                 let length = unpadded(string).len();
                 string.truncate(length);
@@ -63,14 +99,59 @@ impl Padding {
         }
     }
 
+    /// Casts the value of one column of the key between `oid` and a signed integer, if it needs that. `to` is the type
+    /// in either of the key's tables.
+    pub(crate) fn wrapped_value(self, number: usize, value: &Value, to: &SqlType) -> Option<Value> {
+        let integer = value.as_i64().filter(|_| self.is_wrapped(number))?;
+        let integer = if *to == SqlType::Int8 { i64::from(integer as u32) } else { i64::from(integer as i32) };
+        Some(convert_number(integer.into(), 0, to).unwrap_or(Value::Int8(integer)))
+    }
+
+    /// Applies [`KeyComparison::wrapped_value`] to all values, for the key's columns in either of its tables.
+    pub(crate) fn wrap(self, values: &mut [Value], table: &Table, columns: &[ColumnId]) {
+        if self.wrapped == 0 {
+            return;
+        }
+        for (number, (value, column)) in values.iter_mut().zip(columns).enumerate() {
+            if let Some(to) = type_of(table, *column)
+                && let Some(wrapped) = self.wrapped_value(number, value, to)
+            {
+                *value = wrapped;
+            }
+        }
+    }
+
+    /// Like [`convert_all`], for the key's columns in either of its tables. The result has no ignored spaces.
+    pub(crate) fn convert(self, values: &[Value], table: &Table, columns: &[ColumnId]) -> Option<Vec<Value>> {
+        if self.is_plain() {
+            return convert_all(values, table, columns);
+        }
+        let mut values = values.to_vec();
+        self.wrap(&mut values, table, columns);
+        self.trim(&mut values);
+        convert_all(&values, table, columns)
+    }
+
     /// Returns true if the key finds two lists of values equal. Each may come from either of its tables.
     pub(crate) fn matches<'v>(self, own: impl IntoIterator<Item = &'v Value>, other: &[Value]) -> bool {
+        let as_oid = |value: &Value| value.as_i64().map(|integer| integer as u32);
         own.into_iter().zip(other).enumerate().all(|(number, pair)| match pair {
-            (Value::Text(a), Value::Text(b)) if self.is_ignored_in(number) => unpadded(a) == unpadded(b),
+            (Value::Text(a), Value::Text(b)) if self.is_padded(number) => unpadded(a) == unpadded(b),
+            (a, b) if self.is_wrapped(number) => as_oid(a) == as_oid(b),
             // Only the conversion to the referenced type ignores the spaces in an array.
-            (a, b) => are_equal(a, b) || (self.is_ignored_in(number) && are_equal(b, a)),
+            (a, b) => are_equal(a, b) || (self.is_padded(number) && are_equal(b, a)),
         })
     }
+}
+
+/// Returns true for a column of type `oid`, of one of its aliases, or of a domain over such a type.
+fn is_oid(catalog: &Catalog, column: &Column) -> bool {
+    let Some(declared) = column.declared.filter(|_| column.ty == SqlType::Int8) else { return false };
+    let mut ty = declared.ty;
+    while let Some(TypeKind::Domain(domain)) = catalog.types().get(&RelationId(ty.oid)).map(|own| &own.kind) {
+        ty = domain.base;
+    }
+    ty.oid == OID_TYPE || ty.holds_object_ids()
 }
 
 fn type_of(table: &Table, column: ColumnId) -> Option<&SqlType> {

@@ -8,7 +8,7 @@ use atoll_ports::site::{Branch, KeyRange, Replica, ScanRequest};
 use futures::TryStreamExt;
 use std::ops::Bound;
 
-use crate::rows::references::{self, Padding};
+use crate::rows::references::{self, KeyComparison};
 use crate::rows::{self, Describe, Key};
 
 pub(super) const SCAN_BATCH_ROWS: usize = 1024;
@@ -120,12 +120,12 @@ impl CoveringIndex {
 
     /// Returns disjoint ranges that include all entries with the foreign key's values, which must be trimmed. Each
     /// column that ignores trailing spaces adds the range of the entries in which it is the first to have any.
-    fn ranges(&self, values: &[Value], padding: Padding) -> Vec<KeyRange> {
+    fn ranges(&self, values: &[Value], comparison: KeyComparison) -> Vec<KeyRange> {
         let prefix = self.prefix(values);
         let mut ranges = vec![];
         for (at, value) in prefix.iter().enumerate() {
             if let Value::Text(string) = value
-                && padding.is_ignored_in(self.permutation[at])
+                && comparison.is_padded(self.permutation[at])
             {
                 // Strings sort by their bytes, and `!` follows the space.
                 let lower = Bound::Included(vec![Value::Text(format!("{string} "))]);
@@ -150,18 +150,17 @@ pub(super) async fn visit_matching_keys(
     positions: &[usize],
     columns: &[ColumnId],
     values: &[Value],
-    padding: Padding,
+    comparison: KeyComparison,
     sink: KeySink<'_>,
 ) -> Result<bool> {
     let table = &replica.table;
-    let Some(mut stored) = references::convert_all(values, table, columns) else { return Ok(true) };
-    padding.trim(&mut stored);
+    let Some(stored) = comparison.convert(values, table, columns) else { return Ok(true) };
     let is_searchable = values.iter().zip(positions).all(|(v, p)| references::is_searchable(v, &table.columns[*p].ty));
     let (index, ranges) = match CoveringIndex::for_columns(table, columns).filter(|_| is_searchable) {
-        Some(covering) => (covering.index, covering.ranges(&stored, padding)),
+        Some(covering) => (covering.index, covering.ranges(&stored, comparison)),
         None => (None, vec![KeyRange::ALL]),
     };
-    let matches = |own: &[Value]| padding.matches(own, values);
+    let matches = |own: &[Value]| comparison.matches(own, values);
     for range in ranges {
         if !visit_keys(branch, replica, positions, (index, range), &matches, &mut *sink).await? {
             return Ok(false);

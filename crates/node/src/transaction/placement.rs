@@ -8,7 +8,7 @@
 use super::branches::Branches;
 use super::catalog::CatalogView;
 use super::foreign_keys::missing_parent_error;
-use crate::rows::references::{self, Padding};
+use crate::rows::references::{self, KeyComparison};
 use crate::rows::{Describe, identical_rows};
 use crate::sites::route;
 use atoll_model::{
@@ -134,9 +134,8 @@ impl Placement<'_> {
         let Fragmentation::Derived { parent, column, parent_column, .. } = &table.fragmentation else {
             return Err(Error::internal("only a derived table has a parent"));
         };
-        let parent = self
-            .catalog
-            .definitions()
+        let definitions = self.catalog.definitions();
+        let parent = definitions
             .tables()
             .get(parent)
             .cloned()
@@ -145,7 +144,14 @@ impl Placement<'_> {
         if value.is_null() {
             return Err(no_fragment_error(table, row));
         }
-        let key = parent.position(*parent_column).and_then(|p| references::convert(value, &parent.columns[p].ty));
+        let comparison = KeyComparison::of_derivation(&definitions, table, &parent);
+        let key = parent.position(*parent_column).and_then(|position| {
+            let to = &parent.columns[position].ty;
+            match comparison.wrapped_value(0, value, to) {
+                Some(wrapped) => references::convert(&wrapped, to).map(|key| Cow::Owned(key.into_owned())),
+                None => references::convert(value, to),
+            }
+        });
         let key = key.ok_or_else(|| no_parent_error(table, row, &parent))?;
         Ok((parent, key))
     }
@@ -278,14 +284,14 @@ pub(super) fn fragments_by_region(table: &Table, columns: &[ColumnId], values: &
 pub(super) fn fragments_of_children(
     child: &Table,
     key: &ForeignKey,
-    padding: Padding,
+    comparison: KeyComparison,
     values: &[Value],
 ) -> Range<usize> {
     let columns = key.compared_columns();
-    if padding.is_ignored() {
-        fragments_by_region(child, &padding.exact_columns(columns), &padding.exact_columns(values))
-    } else {
+    if comparison.is_plain() {
         fragments_by_region(child, columns, values)
+    } else {
+        fragments_by_region(child, &comparison.plain_columns(columns), &comparison.plain_columns(values))
     }
 }
 

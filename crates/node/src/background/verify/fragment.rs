@@ -7,6 +7,7 @@ use super::checked_replica::{CheckedReplica, Snapshots, error_line, kind_of_fail
 use super::differences::{Differences, RowSample, differences};
 use crate::rows::Describe;
 use crate::rows::misplaced::{ParentReplica, find_misplaced};
+use crate::rows::references::KeyComparison;
 use crate::sites::groups::{is_member_outage, is_uncompared};
 use crate::sites::route;
 use crate::transaction::Txn;
@@ -202,7 +203,8 @@ impl<'v> FragmentCheck<'v> {
         for site in sites {
             if let Some(open) = self.snapshots.branches.get(&self.txn.node().sites.participant(site)?) {
                 let replica = route::replica(parent, parent_index, site)?;
-                return Ok(Some(ParentReplica { replica, branch: open.branch.clone() }));
+                let comparison = KeyComparison::of_derivation(&self.txn.catalog(), self.table, parent);
+                return Ok(Some(ParentReplica { replica, branch: open.branch.clone(), comparison }));
             }
         }
         let message = format!("fragment {id} of table \"{}\" cannot be read", parent.name);

@@ -11,7 +11,7 @@
 use super::exclusion::{ConflictSearch, NewRow};
 use super::records::{KeyWithTables, UncheckedRow, UncheckedRowCodec, Violation, ViolationCodec};
 use crate::rows::Key;
-use crate::rows::references::Padding;
+use crate::rows::references::KeyComparison;
 use crate::sites::route;
 use crate::transaction::branches::Branches;
 use crate::transaction::catalog::CatalogView;
@@ -313,7 +313,10 @@ impl DeferredChecks<'_> {
         let Some(child) = child else { return Ok(()) };
         let Some(key) = child.foreign_keys.iter().find(|key| key.name == *name) else { return Ok(()) };
         let Some(parent) = catalog.tables().get(&key.parent) else { return Ok(()) };
-        if !self.has_parent(parent, key, values).await? && self.has_child(child, key, parent, values).await? {
+        let comparison = KeyComparison::of_key(catalog, child, key, parent);
+        let mut values = values.clone();
+        comparison.wrap(&mut values, parent, key.compared_parent_columns());
+        if !self.has_parent(parent, key, &values).await? && self.has_child(child, key, comparison, &values).await? {
             return Err(violation.error((&**child, key, &**parent)));
         }
         Ok(())
@@ -327,12 +330,17 @@ impl DeferredChecks<'_> {
         Ok(self.placement.locked_parent(parent, parent_index.index, &values, fragments.into_iter()).await?.is_some())
     }
 
-    async fn has_child(&self, child: &Arc<Table>, key: &ForeignKey, parent: &Table, values: &[Value]) -> Result<bool> {
-        let padding = Padding::of_key(child, key, parent);
+    async fn has_child(
+        &self,
+        child: &Arc<Table>,
+        key: &ForeignKey,
+        comparison: KeyComparison,
+        values: &[Value],
+    ) -> Result<bool> {
         let fragments = child
             .constrained_fragments(&key.name)
-            .unwrap_or_else(|| fragments_of_children(child, key, padding, values));
-        self.has_row(child, fragments, key.compared_columns(), values, padding).await
+            .unwrap_or_else(|| fragments_of_children(child, key, comparison, values));
+        self.has_row(child, fragments, key.compared_columns(), values, comparison).await
     }
 
     /// Returns true if a row's parent does not exist yet and the constraint is deferred. Takes no lock, so that other
@@ -348,9 +356,9 @@ impl DeferredChecks<'_> {
         if !self.deferred_state.lock().modes.is_deferred(child.id, key) {
             return Ok(false);
         }
-        let padding = Padding::of_key(child, key, parent);
+        let comparison = KeyComparison::of_key(&self.catalog.definitions(), child, key, parent);
         let columns = key.compared_parent_columns();
-        Ok(!Box::pin(self.has_row(parent, fragments.iter().copied(), columns, values, padding)).await?)
+        Ok(!Box::pin(self.has_row(parent, fragments.iter().copied(), columns, values, comparison)).await?)
     }
 
     async fn has_row(
@@ -359,14 +367,14 @@ impl DeferredChecks<'_> {
         fragments: impl Iterator<Item = usize>,
         columns: &[ColumnId],
         values: &[Value],
-        padding: Padding,
+        comparison: KeyComparison,
     ) -> Result<bool> {
         let positions: Vec<usize> = columns.iter().filter_map(|column| table.position(*column)).collect();
         for fragment_index in fragments {
             let replica = route::first_replica(table, fragment_index)?;
             let branch = self.branches.branch_at(replica.site).await?;
             let mut stop = |_: Key| -> Result<bool> { Ok(false) };
-            if !visit_matching_keys(&*branch, &replica, &positions, columns, values, padding, &mut stop).await? {
+            if !visit_matching_keys(&*branch, &replica, &positions, columns, values, comparison, &mut stop).await? {
                 return Ok(true);
             }
         }

@@ -16,6 +16,7 @@ use super::placement::{MAX_CONCURRENT_LOOKUPS, Placement};
 use super::snapshots::Snapshots;
 use crate::metadata::indexed_catalog::IndexedCatalog;
 use crate::rows::Describe;
+use crate::rows::references::KeyComparison;
 use crate::shared::context::NodeContext;
 use crate::sites::route;
 use atoll_model::{
@@ -135,6 +136,7 @@ impl<'t> PendingChecks<'t> {
         }
         for (constraint, reference) in self.references.iter().enumerate() {
             if let Some(values) = reference.values_to_check(old, new, fragment_index) {
+                let values = reference.parent_values(self.table, values);
                 self.parent_keys.push(Lookup { constraint, fragment_index, values });
             }
         }
@@ -162,6 +164,7 @@ impl<'t> PendingChecks<'t> {
             if reference.values_to_check(Some(old), new, to).is_none()
                 && let Some(values) = reference.values_to_check(None, new, to)
             {
+                let values = reference.parent_values(self.table, values);
                 self.kept_parent_keys.push(Lookup { constraint, fragment_index: to, values });
             }
         }
@@ -269,7 +272,8 @@ impl ConstraintChecker<'_> {
         let parent_index = &reference.parent_index;
         if lookup.values.iter().any(Value::is_null) {
             let key = &table.foreign_keys[reference.foreign_key_index];
-            return Err(missing_parent_error(table, &key.name, key.compared_columns(), &lookup.values, parent)
+            let values = reference.child_values(table, lookup);
+            return Err(missing_parent_error(table, &key.name, key.compared_columns(), &values, parent)
                 .detail("MATCH FULL does not allow mixing of null and nonnull key values.")
                 .showing(DetailValues::None));
         }
@@ -287,7 +291,8 @@ impl ConstraintChecker<'_> {
                 return Ok(());
             }
         }
-        self.deferred.report_violation(Violation::new(table, key, &lookup.values, None), (table, key, &**parent))
+        let violation = Violation::new(table, key, &reference.child_values(table, lookup), None);
+        self.deferred.report_violation(violation, (table, key, &**parent))
     }
 
     /// Returns the number of lookups to run concurrently. Concurrency helps only if lookups need a round trip.
@@ -343,12 +348,27 @@ struct ForeignKeyReference {
     child_positions: Vec<usize>,
     parent: Arc<Table>,
     parent_index: ParentIndex,
+    comparison: KeyComparison,
     match_full: bool,
     /// The only fragments to which the key applies.
     fragments: Option<std::ops::Range<usize>>,
 }
 
 impl ForeignKeyReference {
+    /// Turns the values of a row of `child` into those of a lookup.
+    fn parent_values(&self, child: &Table, mut values: Vec<Value>) -> Vec<Value> {
+        let columns = child.foreign_keys[self.foreign_key_index].compared_parent_columns();
+        self.comparison.wrap(&mut values, &self.parent, columns);
+        values
+    }
+
+    /// The inverse of [`ForeignKeyReference::parent_values`], for error messages.
+    fn child_values(&self, child: &Table, lookup: &Lookup<usize>) -> Vec<Value> {
+        let mut values = lookup.values.clone();
+        self.comparison.wrap(&mut values, child, child.foreign_keys[self.foreign_key_index].compared_columns());
+        values
+    }
+
     /// Returns the values of a lookup in the order of the parent's index.
     fn parent_key<'c>(&self, lookup: &'c Lookup<usize>) -> Vec<&'c Value> {
         self.parent_index.permutation.iter().map(|at| &lookup.values[*at]).collect()
@@ -377,6 +397,7 @@ fn foreign_key_references(table: &Table, definitions: &IndexedCatalog) -> Result
             .ok_or_else(|| Error::internal(format!("the parent of foreign key \"{}\" is missing", key.name)))?;
         let parent_index = ParentIndex::for_columns(&parent, key.compared_parent_columns())?;
         let child_positions = key.compared_columns().iter().filter_map(|c| table.position(*c)).collect();
+        let comparison = KeyComparison::of_key(definitions, table, key, &parent);
         let match_full = key.options.match_full;
         let fragments = table.constrained_fragments(&key.name);
         Ok(ForeignKeyReference {
@@ -384,6 +405,7 @@ fn foreign_key_references(table: &Table, definitions: &IndexedCatalog) -> Result
             child_positions,
             parent,
             parent_index,
+            comparison,
             match_full,
             fragments,
         })

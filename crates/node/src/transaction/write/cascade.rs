@@ -15,7 +15,7 @@ use super::cascade_order::{is_order_irrelevant, vacating_order};
 use super::child_rows::{Child, ChildRows};
 use super::children::{ChildKeys, ChildQuery, ChildSearch, LostValues, max_set_rows};
 use crate::rows;
-use crate::rows::references::{self, Padding};
+use crate::rows::references::{self, KeyComparison};
 use crate::transaction::constraints::records::Violation;
 use crate::transaction::foreign_keys::ParentIndex;
 use crate::transaction::placement::{PlacedChange, fragments_by_region, fragments_of_children};
@@ -37,13 +37,13 @@ struct Reference<'a> {
     parent: &'a Arc<Table>,
     child: &'a Arc<Table>,
     key: &'a ForeignKey,
-    padding: Padding,
+    comparison: KeyComparison,
     is_co_located: bool,
 }
 
 impl Reference<'_> {
     fn query(&self, needed: ColumnMask) -> ChildQuery<'_> {
-        ChildQuery { child: self.child, columns: self.key.compared_columns(), padding: self.padding, needed }
+        ChildQuery { child: self.child, columns: self.key.compared_columns(), comparison: self.comparison, needed }
     }
 
     /// Returns true if a change of the referencing columns can give a row another key or fragment.
@@ -56,12 +56,12 @@ impl Reference<'_> {
 
     /// Returns the referenced values that a change removes from a parent row, if any.
     fn lost_values(&self, parent_change: &ParentChange) -> Option<LostValues> {
-        let Reference { parent, child, key, padding, is_co_located } = *self;
+        let Reference { parent, child, key, comparison, is_co_located } = *self;
         let values = removed_values(parent, key, parent_change)?;
         let parent_fragment = moved_to(parent, child, parent_change).unwrap_or(parent_change.from);
         let only =
             child.constrained_fragments(&key.name).or(is_co_located.then_some(parent_fragment..parent_fragment + 1));
-        let fragments = only.unwrap_or_else(|| fragments_of_children(child, key, padding, &values));
+        let fragments = only.unwrap_or_else(|| fragments_of_children(child, key, comparison, &values));
         let locked_in = if is_co_located {
             parent_change.from..parent_change.from + 1
         } else {
@@ -157,8 +157,8 @@ impl<'a> Cascades<'a> {
             let Some(key) = child.foreign_keys.get(*key_index) else { continue };
             if !self.writer.skips_foreign_keys(&table, child) {
                 let is_co_located = definitions.is_co_located_key(child, *key_index);
-                let padding = Padding::of_key(child, key, &table);
-                references.push(Reference { parent: &table, child, key, padding, is_co_located });
+                let comparison = KeyComparison::of_key(&definitions, child, key, &table);
+                references.push(Reference { parent: &table, child, key, comparison, is_co_located });
             }
         }
         // The result must not depend on the fragments of the deleted rows, so they are handled in key order.
@@ -329,8 +329,8 @@ impl<'a> Cascades<'a> {
             });
         }
         let columns = [column];
-        let padding = Padding::of_columns(child, &columns, table, &[parent_column]);
-        let query = ChildQuery { child, columns: &columns, padding, needed: ColumnMask::ALL };
+        let comparison = KeyComparison::of_derivation(&self.writer.catalog.definitions(), child, table);
+        let query = ChildQuery { child, columns: &columns, comparison, needed: ColumnMask::ALL };
         let writer = self.writer;
         let keys = search.all(query, &lost).await?;
         let mut children = ChildRows::new(&writer.row_locks, query, &lost, keys, LockMode::Exclusive);
@@ -354,7 +354,7 @@ impl<'a> Cascades<'a> {
         action: ReferentialAction,
         is_partial: bool,
     ) -> Result<()> {
-        let Reference { parent: table, child, key, .. } = *reference;
+        let Reference { parent: table, child, key, comparison, .. } = *reference;
         let is_update = parent_changes.first().is_some_and(|change| change.new.is_some());
         let deletes = action == ReferentialAction::Cascade && !is_update;
         let listed = &key.options.delete_columns;
@@ -376,7 +376,9 @@ impl<'a> Cascades<'a> {
                 new[position] = match (action, &parent_change.new, self.writer.mode.rules()) {
                     (ReferentialAction::Cascade, Some(parent), _) => {
                         let from = &table.columns[parent_position].ty;
-                        let value = references::assign(&parent[parent_position], from, &child.columns[position].ty)?;
+                        let to = &child.columns[position].ty;
+                        let wrapped = comparison.wrapped_value(*number, &parent[parent_position], to);
+                        let value = references::assign(wrapped.as_ref().unwrap_or(&parent[parent_position]), from, to)?;
                         value.ok_or_else(|| unrepresentable_key_error(child, position, key))?
                     }
                     (ReferentialAction::SetDefault, _, Some(rules)) => rules.default_value(child, position).await?,

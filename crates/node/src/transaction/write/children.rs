@@ -7,7 +7,7 @@
 //! Child rows are searched for in both the transaction's snapshot and a new one, because the statement's snapshot may
 //! be older than the newest child. The rows found are then [locked](super::child_rows).
 
-use crate::rows::references::{self, Padding};
+use crate::rows::references::{self, KeyComparison};
 use crate::rows::{self, Key};
 use crate::sites::route::{self, Route};
 use crate::transaction::foreign_keys::{CoveringIndex, visit_keys, visit_matching_keys};
@@ -39,7 +39,7 @@ const MAX_CONCURRENT_SCANS: usize = 16;
 pub(super) struct ChildQuery<'a> {
     pub(super) child: &'a Arc<Table>,
     pub(super) columns: &'a [ColumnId],
-    pub(super) padding: Padding,
+    pub(super) comparison: KeyComparison,
     /// The positions whose large values are needed in the children.
     pub(super) needed: ColumnMask,
 }
@@ -103,17 +103,16 @@ pub(super) struct ParentSet<'a> {
 impl<'a> ParentSet<'a> {
     /// Returns a set of the first parents. It has only one if the children's values need not hash alike.
     pub(super) fn new(query: ChildQuery<'a>, parents: &'a [LostValues]) -> Self {
-        let ChildQuery { child, columns, padding, .. } = query;
+        let ChildQuery { child, columns, comparison, .. } = query;
         let positions: Vec<usize> = columns.iter().filter_map(|column| child.position(*column)).collect();
         let holds = |parent: &LostValues, test: fn(&Value, &SqlType) -> bool| {
             parent.values.iter().zip(&positions).all(|(value, position)| test(value, &child.columns[*position].ty))
         };
-        let is_searchable = !padding.is_ignored() && holds(&parents[0], references::is_searchable);
+        let is_searchable = !comparison.has_padding() && holds(&parents[0], references::is_searchable);
         let hashed = parents.iter().take_while(|parent| holds(parent, has_one_hash)).count();
         let parents = &parents[..hashed.max(1)];
         let convert = |parent: &LostValues| {
-            references::convert_all(&parent.values, child, columns)
-                .filter(|_| holds(parent, references::can_be_referenced))
+            comparison.convert(&parent.values, child, columns).filter(|_| holds(parent, references::can_be_referenced))
         };
         let stored: Vec<_> = parents.iter().map(convert).collect();
         let mut by_hash: HashMap<u64, Vec<usize>> = HashMap::new();
@@ -132,17 +131,18 @@ impl<'a> ParentSet<'a> {
             if self.parents.len() == 1 { &[0] } else { self.by_hash.get(&self.hash_of(values))? };
         candidates.iter().copied().find(|number| {
             let parent = &self.parents[*number];
-            parent.fragments.contains(&fragment) && self.query.padding.matches(values.iter().copied(), &parent.values)
+            parent.fragments.contains(&fragment)
+                && self.query.comparison.matches(values.iter().copied(), &parent.values)
         })
     }
 
     /// Returns the hash under which the parent of a row with these values is listed.
     fn hash_of(&self, values: &[&Value]) -> u64 {
-        if !self.query.padding.is_ignored() {
+        if !self.query.comparison.has_padding() {
             return hash_values(values);
         }
         let mut trimmed: Vec<Value> = values.iter().copied().cloned().collect();
-        self.query.padding.trim(&mut trimmed);
+        self.query.comparison.trim(&mut trimmed);
         hash_values(&trimmed.iter().collect::<Vec<_>>())
     }
 
@@ -243,7 +243,7 @@ impl<'a> ChildSearch<'a> {
     /// Adds any number of children to `found`. The set has only the parent at `position`.
     async fn spool_keys(&self, set: &ParentSet<'_>, position: usize, found: &mut ChildKeys) -> Result<()> {
         probes::rare("foreign key: a parent has very many children");
-        let ChildQuery { child, columns, padding, .. } = set.query;
+        let ChildQuery { child, columns, comparison, .. } = set.query;
         let values = &set.parents[0].values;
         let space = &self.row_locks.node.spill;
         let hash = |key: &Key| (0_u32, hash_values(&key.iter().collect::<Vec<_>>()).to_le_bytes());
@@ -260,7 +260,7 @@ impl<'a> ChildSearch<'a> {
                     own_keys.insert(hash(&key), with_hash, space)?;
                     found.push(child_key(key), space).map(|()| true)
                 };
-                visit_matching_keys(&*branch, &replica, &set.positions, columns, values, padding, &mut sink).await?;
+                visit_matching_keys(&*branch, &replica, &set.positions, columns, values, comparison, &mut sink).await?;
                 own_keys.compact(space)?;
             }
             let branch = self.branch(set, replica.site, Snapshot::Latest).await?;
@@ -271,7 +271,7 @@ impl<'a> ChildSearch<'a> {
                 }
                 Ok(true)
             };
-            visit_matching_keys(&*branch, &replica, &set.positions, columns, values, padding, &mut sink).await?;
+            visit_matching_keys(&*branch, &replica, &set.positions, columns, values, comparison, &mut sink).await?;
         }
         Ok(())
     }
@@ -490,11 +490,11 @@ async fn scan(
         keys.push(key);
         Ok(keys.len() < limit)
     };
-    let ChildQuery { child, columns, padding, .. } = set.query;
+    let ChildQuery { child, columns, comparison, .. } = set.query;
     if set.parents.len() == 1 || CoveringIndex::for_columns(child, columns).is_some() {
         for &number in &set.by_fragment[&fragment] {
             let values = &set.parents[number].values;
-            if !visit_matching_keys(branch, replica, &set.positions, columns, values, padding, &mut sink).await? {
+            if !visit_matching_keys(branch, replica, &set.positions, columns, values, comparison, &mut sink).await? {
                 break;
             }
         }
