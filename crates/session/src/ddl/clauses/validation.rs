@@ -4,7 +4,7 @@
 
 use crate::ddl::names::column_names;
 use crate::ddl::{Binder, DdlStep, Validated, table_name};
-use atoll_model::{Catalog, Error, ErrorKind, ForeignKey, RelationName, Result, SqlType, Table, Zone};
+use atoll_model::{Catalog, Column, Error, ErrorKind, ForeignKey, RelationName, Result, SqlType, Table, Zone};
 use atoll_query::access::Identity;
 use atoll_query::names::PUBLIC;
 use atoll_query::schema;
@@ -122,19 +122,52 @@ pub(crate) fn reference_condition(
     (parent, parent_alias): (&Table, &str),
     key: &ForeignKey,
 ) -> Expr {
-    build::and(key.columns.iter().zip(&key.parent_columns).filter_map(|(own, referenced)| {
-        let own = &child.columns[child.position(*own)?];
-        let referenced = &parent.columns[parent.position(*referenced)?];
-        let value = build::qualified_column(child_alias, &own.name);
-        // The referenced type decides whether trailing spaces count, but `=` alone would choose the other type here.
-        // They always count if the key compares stored sort keys.
-        let value = match (&own.ty, &referenced.ty) {
-            (SqlType::Text, SqlType::Char(_)) if !catalog.objects().needs_sort_key(own) => cast(value, "bpchar"),
-            (SqlType::Char(_), SqlType::Varchar(_)) => cast(value, "text"),
-            _ => value,
-        };
-        Some(build::binary(build::qualified_column(parent_alias, &referenced.name), "=", value))
-    }))
+    let pairs = column_pairs(child, parent, key).into_iter();
+    build::and(pairs.map(|(own, referenced)| equality(catalog, (own, child_alias), (referenced, parent_alias))))
+}
+
+/// Returns each referencing column with the column that it references.
+fn column_pairs<'t>(child: &'t Table, parent: &'t Table, key: &ForeignKey) -> Vec<(&'t Column, &'t Column)> {
+    let pairs = key.columns.iter().zip(&key.parent_columns);
+    let positions = pairs.filter_map(|(own, referenced)| child.position(*own).zip(parent.position(*referenced)));
+    positions.map(|(own, referenced)| (&child.columns[own], &parent.columns[referenced])).collect()
+}
+
+fn equality(
+    catalog: &Catalog,
+    (own, child_alias): (&Column, &str),
+    (referenced, parent_alias): (&Column, &str),
+) -> Expr {
+    let value = build::qualified_column(child_alias, &own.name);
+    // The referenced type decides whether trailing spaces count, but `=` alone would choose the other type here.
+    let value = match (&own.ty, &referenced.ty) {
+        (SqlType::Text, SqlType::Char(_)) if !catalog.objects().needs_sort_key(own) => cast(value, "bpchar"),
+        (SqlType::Char(_), SqlType::Varchar(_)) => cast(value, "text"),
+        _ => value,
+    };
+    build::binary(build::qualified_column(parent_alias, &referenced.name), "=", value)
+}
+
+/// Like [`equality`], but accepts only the rows that writes will find. They may compare stored sort keys, in which the
+/// child's trailing spaces count even if it references a `char` column.
+fn enforced_equality(catalog: &Catalog, own: &Column, referenced: &Column) -> Expr {
+    let is_char = |ty: &SqlType| match ty.base() {
+        SqlType::Array(element) => matches!(*element, SqlType::Char(_)),
+        other => matches!(other, SqlType::Char(_)),
+    };
+    if catalog.objects().needs_sort_key(own) && is_char(&referenced.ty) && !is_char(&own.ty) {
+        build::binary(sort_key("parent", &referenced.name), "=", sort_key("child", &own.name))
+    } else {
+        equality(catalog, (own, "child"), (referenced, "parent"))
+    }
+}
+
+fn sort_key(alias: &str, column: &str) -> Expr {
+    let mut expr = build::call("equality_key", [build::qualified_column(alias, column)]);
+    if let ExprKind::Call(call) = &mut expr.kind {
+        call.name.qualifiers.push("atoll".into());
+    }
+    expr
 }
 
 fn cast(operand: Expr, builtin_type: &str) -> Expr {
@@ -152,7 +185,8 @@ pub(crate) fn foreign_key(
     key: &ForeignKey,
 ) -> DdlStep {
     let own = || column_names(child, &key.columns).into_iter().map(|name| build::qualified_column("child", &name));
-    let is_parent = reference_condition(catalog, (child, "child"), (parent, "parent"), key);
+    let pairs = column_pairs(child, parent, key).into_iter();
+    let is_parent = build::and(pairs.map(|(column, referenced)| enforced_equality(catalog, column, referenced)));
     let from = build::aliased_table(table_name(catalog, &parent.name), "parent");
     let has_parent = build::exists(build::select([build::integer(1)], from, Some(is_parent)));
     let present = own().map(build::is_not_null);
