@@ -276,6 +276,12 @@ fn are_equal(a: &Value, b: &Value) -> bool {
     }
 }
 
+/// Returns true if all values of type `ty` that equal `value` have one hash.
+pub(crate) fn has_one_hash(value: &Value, ty: &SqlType) -> bool {
+    let Value::Exact(exact) = value else { return true };
+    ty.is_exact() && (is_char(ty) || !is_char(&SqlType::Exact(exact.ty().clone())))
+}
+
 /// Returns true if an index on a column of type `ty` finds all values that equal `value`. Base types and MySQL sites index
 /// `jsonb` by its text, and so have separate entries for `1` and `1.0`. An array of `char` equals several of `text`.
 pub(crate) fn is_searchable(value: &Value, ty: &SqlType) -> bool {

@@ -96,7 +96,7 @@ pub(super) struct ParentSet<'a> {
     by_hash: HashMap<u64, Vec<usize>>,
     /// The parents whose children each fragment can have.
     by_fragment: BTreeMap<usize, Vec<usize>>,
-    /// True if one prefix of an index finds all children of a parent.
+    /// True if an index can find all children of each parent.
     is_searchable: bool,
 }
 
@@ -108,9 +108,9 @@ impl<'a> ParentSet<'a> {
         let holds = |parent: &LostValues, test: fn(&Value, &SqlType) -> bool| {
             parent.values.iter().zip(&positions).all(|(value, position)| test(value, &child.columns[*position].ty))
         };
-        let is_searchable = !comparison.has_padding() && holds(&parents[0], references::is_searchable);
-        let hashed = parents.iter().take_while(|parent| holds(parent, has_one_hash)).count();
+        let hashed = parents.iter().take_while(|parent| holds(parent, references::has_one_hash)).count();
         let parents = &parents[..hashed.max(1)];
+        let is_searchable = parents.iter().all(|parent| holds(parent, references::is_searchable));
         let convert = |parent: &LostValues| {
             comparison.convert(&parent.values, child, columns).filter(|_| holds(parent, references::can_be_referenced))
         };
@@ -123,6 +123,11 @@ impl<'a> ParentSet<'a> {
             parents[number].fragments.clone().for_each(|own| by_fragment.entry(own).or_default().push(number));
         }
         ParentSet { query, parents, positions, stored, by_hash, by_fragment, is_searchable }
+    }
+
+    /// Returns true if one prefix of an index finds all children of a parent.
+    fn has_one_prefix(&self) -> bool {
+        self.is_searchable && !self.query.comparison.has_padding()
     }
 
     /// Returns the parent that a row of a fragment references, given the row's values in the query's columns.
@@ -169,11 +174,6 @@ pub(super) fn max_set_rows() -> usize {
 fn step_limit(fragments: usize) -> usize {
     let limit = (4 * MAX_SET_ROWS / fragments.max(1)).clamp(MAX_SET_PARENTS, MAX_SET_ROWS);
     limit.min(probes::threshold("foreign key: children in a step", 2, MAX_SET_ROWS))
-}
-
-/// Returns true if all values of type `ty` that equal `value` have one hash, and an index finds them all.
-fn has_one_hash(value: &Value, ty: &SqlType) -> bool {
-    references::is_searchable(value, ty) && (matches!(ty, SqlType::Exact(_)) || !matches!(value, Value::Exact(_)))
 }
 
 /// The snapshot in which a search reads.
@@ -306,7 +306,7 @@ impl<'a> ChildSearch<'a> {
         {
             return Ok(Some(keys));
         }
-        if let Some(covering) = CoveringIndex::for_columns(child, columns).filter(|_| set.is_searchable) {
+        if let Some(covering) = CoveringIndex::for_columns(child, columns).filter(|_| set.has_one_prefix()) {
             let keys = self.look_up(set, &covering, snapshot).await?;
             if keys.is_some() || !is_single {
                 return Ok(keys);
@@ -377,7 +377,7 @@ impl<'a> ChildSearch<'a> {
         let child = set.query.child;
         if child.global_indexes.is_empty()
             || !child.is_placed_by_values()
-            || !set.is_searchable
+            || !set.has_one_prefix()
             || set.by_fragment.len() < 2
             || !self.row_locks.branches.has_remote_fragment(child)
         {
@@ -476,8 +476,8 @@ impl<'a> ChildSearch<'a> {
     }
 }
 
-/// Returns the keys of the children in one fragment. The search ends after `limit` keys. Without an index, one scan
-/// serves all parents.
+/// Returns the keys of the children in one fragment. The search ends after `limit` keys. Without a usable index, one
+/// scan serves all parents.
 async fn scan(
     branch: &dyn Branch,
     replica: &Replica,
@@ -491,7 +491,7 @@ async fn scan(
         Ok(keys.len() < limit)
     };
     let ChildQuery { child, columns, comparison, .. } = set.query;
-    if set.parents.len() == 1 || CoveringIndex::for_columns(child, columns).is_some() {
+    if set.parents.len() == 1 || (set.is_searchable && CoveringIndex::for_columns(child, columns).is_some()) {
         for &number in &set.by_fragment[&fragment] {
             let values = &set.parents[number].values;
             if !visit_matching_keys(branch, replica, &set.positions, columns, values, comparison, &mut sink).await? {
