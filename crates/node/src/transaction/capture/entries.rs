@@ -49,7 +49,9 @@ impl<'a> ChangeRef<'a> {
 
     /// Returns true if this is an update that changes a value at one of the positions of the key.
     pub(super) fn updates_key(self, key: &[usize]) -> bool {
-        matches!(self, ChangeRef::Update(old, new) if key.iter().any(|position| old[*position] != new[*position]))
+        let ChangeRef::Update(old, new) = self else { return false };
+        // `!=` alone takes NaN for a change. `is_same_as` alone takes -0 for a change of 0, but events show both as 0.
+        key.iter().any(|at| old[*at] != new[*at] && !old[*at].is_same_as(&new[*at]))
     }
 }
 

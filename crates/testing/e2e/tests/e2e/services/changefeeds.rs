@@ -89,6 +89,19 @@ fn changes_of_shipped_calls_are_published_in_order() {
 }
 
 #[test]
+fn update_that_keeps_a_float_key_is_one_event() {
+    let atoll = Atoll::start();
+    let (_repository, mut client) = start_log(&atoll);
+    run_all(
+        &mut client,
+        "CREATE TABLE t (k float8 PRIMARY KEY, v int); INSERT INTO t VALUES ('NaN', 1), (0, 1);
+         CREATE CHANGEFEED f FOR t INTO changes;
+         UPDATE t SET v = 2 WHERE k = 'NaN'; UPDATE t SET k = '-0', v = 2 WHERE k = 0",
+    );
+    take_events(&mut client, &["u|{k:NaN}|{k:NaN,v:1}|{k:NaN,v:2}", "u|{k:0}|{k:0,v:1}|{k:0,v:2}"]);
+}
+
+#[test]
 fn events_follow_rows_and_definitions() {
     let atoll = Atoll::start();
     let (_repository, mut client) = start_log(&atoll);
