@@ -207,9 +207,14 @@ impl GroupBranch {
 
     /// Waits for the in-flight commits to a fragment. A commit whose client has timed out no longer holds a table lock.
     async fn wait_for_commits(&self, fragment: FragmentId) -> Result<()> {
+        self.wait_for_conflicts(fragment, LockMode::Exclusive, Rivals::All).await
+    }
+
+    /// Waits for the in-flight commits that conflict with a lock on a whole fragment.
+    async fn wait_for_conflicts(&self, fragment: FragmentId, mode: LockMode, rivals: Rivals) -> Result<()> {
         let mut footprint = Footprint::default();
-        footprint.add_fragment(fragment, LockMode::Exclusive);
-        self.leader()?.wait_for_conflicts(footprint, Rivals::All, self.options).await.map(drop)
+        footprint.add_fragment(fragment, mode);
+        self.leader()?.wait_for_conflicts(footprint, rivals, self.options).await.map(drop)
     }
 
     /// Performs an operation on a whole fragment, and records it unless it concerns neither rows nor a logged
@@ -268,12 +273,9 @@ impl GroupBranch {
     /// because they may belong to a staging table.
     async fn begin_row_change(&self, fragment: FragmentId) -> Result<()> {
         self.begin_change().await?;
-        let leader = self.leader()?;
-        if leader.in_flight.has_claim_on(fragment) {
+        if self.leader()?.in_flight.has_claim_on(fragment) {
             probes::rare("groups: a writer waits for the commit of DDL");
-            let mut footprint = Footprint::default();
-            footprint.add_fragment(fragment, LockMode::Shared);
-            Box::pin(leader.wait_for_conflicts(footprint, Rivals::Listed, self.options)).await?;
+            Box::pin(self.wait_for_conflicts(fragment, LockMode::Shared, Rivals::Listed)).await?;
         }
         Ok(())
     }
