@@ -6,7 +6,9 @@
 mod printed;
 
 pub(crate) use printed::from_stored_as;
-pub use printed::{codec, column_codec, from_column, has_text_equality, is_readable, result_column};
+pub use printed::{
+    codec, column_codec, from_column, has_text_equality, is_bpchar, is_readable, result_column, to_partition_key,
+};
 
 use arrow::array::{Array as _, ArrayRef, AsArray};
 use arrow::datatypes::{Date32Type, Float64Type, Int16Type, Int32Type, Int64Type, TimestampMicrosecondType};

@@ -64,6 +64,7 @@ impl PartitionKeys {
             let column = &table.columns[*position];
             let value =
                 self.evaluate(table, expr, row, interrupt).and_then(|value| datums::to_stored(&value, &column.ty));
+            let value = value.map(|value| datums::to_partition_key(value, column));
             row[*position] = value.unwrap_or_else(|error| {
                 failures.push((column.id, error));
                 Value::Null

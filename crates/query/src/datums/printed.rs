@@ -4,7 +4,7 @@
 
 use super::{STORED_FORM, array_element, carrier, from_stored, is_oid, stored_type, to_stored};
 use atoll_model::datetime::XmlInput;
-use atoll_model::{Column, Error, Result, SqlType, Value, Zone, text};
+use atoll_model::{Column, Error, Result, SqlType, TypeRef, Value, Zone, text};
 use atoll_ports::session::{ResultColumn, TypeCodec};
 use atoll_sql::algebra::OutputColumn;
 use atoll_sql::catalog::TypeId;
@@ -26,6 +26,21 @@ pub fn has_text_equality(ty: &Type) -> bool {
     use TypeId as T;
     let ambiguous = [T::NUMERIC, T::FLOAT4, T::FLOAT8, T::INTERVAL, T::JSONB, T::BPCHAR, T::CITEXT, T::RECORD, T::CUBE];
     !ty.any(&|part| ambiguous.contains(&part.id) || part.id.is_pgvector() || !part.id.is_ordered())
+}
+
+/// Returns true for `bpchar` without a length.
+pub fn is_bpchar(ty: TypeRef) -> bool {
+    ty == TypeRef::new(TypeId::BPCHAR.oid())
+}
+
+/// Converts a stored value of a partition key's column, or a bound, to the form that all equal values share.
+pub fn to_partition_key(value: Value, column: &Column) -> Value {
+    match value {
+        Value::Text(text) if column.declared.is_some_and(|own| is_bpchar(own.ty)) => {
+            Value::Text(text.trim_end_matches(' ').to_owned())
+        }
+        other => other,
+    }
 }
 
 /// Converts a value of a column whose type in SQL is `ty`.

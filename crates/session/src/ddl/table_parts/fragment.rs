@@ -13,6 +13,7 @@ use atoll_model::{
     Allocation, Catalog, CatalogCommand, Column, Error, ErrorKind, FragmentBounds, Fragmentation, NewFragment,
     RangeBound, RelationName, Replication, Result, Table, TableChange, Value,
 };
+use atoll_query::datums;
 use atoll_query::user_types::ColumnType;
 use atoll_sql::syntax::tree::{self, Expr, Partition, PartitionBound, PartitionBy};
 
@@ -163,13 +164,10 @@ fn range_bound(binder: &Binder<'_>, bounds: &[tree::RangeBound], keys: &[&Column
 }
 
 fn bound_value(binder: &Binder<'_>, expr: &Expr, key: &Column) -> Result<Value> {
-    binder.column_constant(expr, &ColumnType::of(binder.catalog, &key.ty, key.declared)?).map_err(|error| {
-        match error.kind() {
-            ErrorKind::InvalidTableDefinition => error,
-            kind => {
-                Error::new(kind, format!("invalid partition bound for column \"{}\": {}", key.name, error.message()))
-            }
-        }
+    let value = binder.column_constant(expr, &ColumnType::of(binder.catalog, &key.ty, key.declared)?);
+    value.map(|value| datums::to_partition_key(value, key)).map_err(|error| match error.kind() {
+        ErrorKind::InvalidTableDefinition => error,
+        kind => Error::new(kind, format!("invalid partition bound for column \"{}\": {}", key.name, error.message())),
     })
 }
 

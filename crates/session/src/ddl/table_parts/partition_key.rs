@@ -6,14 +6,15 @@ use super::{placement, rebuild};
 use crate::ddl::clauses::{collation, generated, types};
 use crate::ddl::{Binder, BoundDdl};
 use atoll_model::{
-    CollationRef, Column, Error, ErrorKind, NewColumn, NewTable, RelationId, Result, SqlType, Table, choose_name,
+    CollationRef, Column, Error, ErrorKind, NewColumn, NewTable, RelationId, Result, SqlType, StoredComparison, Table,
+    choose_name,
 };
-use atoll_query::schema;
+use atoll_query::{datums, schema};
 use atoll_sql::algebra::{self, ColumnDefault};
 use atoll_sql::bind::RowUsage;
 use atoll_sql::catalog::TypeId;
-use atoll_sql::syntax::build;
 use atoll_sql::syntax::tree::{Expr, ExprKind, PartitionBy, PartitionStrategy};
+use atoll_sql::syntax::{build, parse_expression};
 use atoll_sql::types::Collation;
 
 /// Replaces the expressions of a clause with hidden columns. Appends those that the table lacks to `added`.
@@ -89,7 +90,9 @@ pub(crate) fn copy(column: &Column) -> NewColumn {
 
 /// Returns the name of the hidden column with the expression of `new`. Appends it to `added` if the table has none.
 pub(crate) fn find_or_add(table: &Table, new: NewColumn, added: &mut Vec<NewColumn>) -> String {
-    if let Some(own) = table.columns.iter().find(|own| own.hidden && own.expression == new.expression) {
+    // An earlier release has stored a key of type `bpchar` as `text`, with its trailing spaces.
+    let is_same = |own: &Column| own.expression == new.expression && own.declared.is_some() == new.declared.is_some();
+    if let Some(own) = table.columns.iter().find(|own| own.hidden && is_same(own)) {
         return own.name.clone();
     }
     let is_taken = |name: &str| table.position_of(name).is_some() || added.iter().any(|own| own.name == name);
@@ -125,10 +128,14 @@ fn define(binder: &Binder<'_>, table: &Table, syntax: &Expr) -> Result<NewColumn
     if expr.ty.id.info().collatable && (reads(|column| column.collation.is_some()) || text.contains(" COLLATE ")) {
         return Err(unsupported("collations are"));
     }
-    let ty = types::result_type(binder, &expr.ty).ok_or_else(|| unsupported(&format!("type {} is", expr.ty)))?;
-    // Without a length, the values keep their trailing spaces, so equal ones would go to different partitions.
-    if expr.ty.id == TypeId::BPCHAR && !matches!(ty.stored, SqlType::Char(_)) {
-        return Err(unsupported("type bpchar is").hint("Cast the expression to text."));
+    let mut ty = types::result_type(binder, &expr.ty).ok_or_else(|| unsupported(&format!("type {} is", expr.ty)))?;
+    if let Some(declared) = ty.declared.as_mut().filter(|own| datums::is_bpchar(own.ty)) {
+        // The key and its bounds are stored without trailing spaces, so they compare as text does.
+        declared.comparison = StoredComparison::Order;
+        // An earlier release removes those spaces only in a cast.
+        if !binder.is_upgraded {
+            text = parse_expression(&format!("({text})::text"))?.to_string();
+        }
     }
     Ok(NewColumn { hidden: true, expression: Some(text), ..ty.column(&name) })
 }
