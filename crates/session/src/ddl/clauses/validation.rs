@@ -9,7 +9,7 @@ use atoll_query::access::Identity;
 use atoll_query::names::PUBLIC;
 use atoll_query::schema;
 use atoll_query::system::partition_not_null;
-use atoll_sql::syntax::tree::{Alias, Expr, ExprKind, FromItem, Query, TypeName};
+use atoll_sql::syntax::tree::{Alias, Expr, ExprKind, FromItem, Query, Select, TypeName};
 use atoll_sql::syntax::{build, parse_expression};
 
 /// Returns `identity` with the search path of stored SQL text.
@@ -32,6 +32,25 @@ pub(crate) fn no_rows(catalog: &Catalog, table: &RelationName, filter: Option<Ex
 
 fn first_row(from: FromItem, filter: Option<Expr>) -> Query {
     Query { limit: Some(build::integer(1)), ..build::select([build::integer(1)], from, filter) }
+}
+
+/// Returns a query that has a row if a row of `from` satisfies `filter`, which looks for parents by `key` of `child`.
+pub(crate) fn any_referencing_row(
+    catalog: &Catalog,
+    child: &Table,
+    key: &ForeignKey,
+    from: FromItem,
+    filter: Expr,
+) -> Query {
+    let mut columns = child.columns.iter().filter(|column| key.columns.contains(&column.id));
+    if columns.all(|column| catalog.collations().is_deterministic(column.collation.as_ref())) {
+        return first_row(from, Some(filter));
+    }
+    // No query can search an index by a nondeterministic collation. With LIMIT, the planner would expect an early
+    // result and scan the parent for each row. An aggregate needs all rows, so it gets a hash join.
+    let having = Some(build::binary(build::call("count", [build::integer(1)]), ">", build::integer(0)));
+    let targets = build::targets([build::integer(1)]);
+    Query::from(Select { targets, from: vec![from], filter: Some(filter), having, ..Select::default() })
 }
 
 pub(crate) fn not_null(catalog: &Catalog, table: &RelationName, column: &str) -> DdlStep {
@@ -195,9 +214,10 @@ pub(crate) fn foreign_key(
 
     let message = format!("insert or update on table \"{rows}\" violates foreign key constraint \"{}\"", key.name);
     let error = Error::new(ErrorKind::ForeignKeyViolation, message).table(rows).constraint(&key.name);
+    let children = build::aliased_table(table_name(catalog, rows), "child");
     DdlStep::Check {
         locked_tables: vec![child.name.clone(), parent.name.clone()],
-        query: first_row(build::aliased_table(table_name(catalog, rows), "child"), Some(is_orphan)).into(),
+        query: any_referencing_row(catalog, child, key, children, is_orphan).into(),
         owner: None,
         error: error.routine("ri_ReportViolation"),
         subject: Validated::Constraint(key.name.clone()),

@@ -8,7 +8,7 @@ use crate::ddl::clauses::{collation, generated, validation};
 use crate::ddl::names::column_names;
 use crate::ddl::steps::CatalogPreview;
 use crate::ddl::table_parts::{column, like, rebuild};
-use crate::ddl::{Binder, BoundDdl, CopyRole, DdlStep, table_name};
+use crate::ddl::{Binder, BoundDdl, CopyRole, DdlStep, Validated, table_name};
 use atoll_model::{
     Catalog, CatalogCommand, Column, ColumnId, Error, ErrorKind, ForeignKey, Fragment, Fragmentation, HiddenValue,
     Index, IndexId, NewFragmentation, NewIndex, NewTable, PartitionBounds, RelationName, Result, SqlType, Table,
@@ -292,7 +292,9 @@ pub(super) fn check_unreferenced(
     let is_parent = validation::reference_condition(catalog, (child, rows.as_str()), (table, ALIAS), key);
     let from = build::aliased_table(table_name(catalog, name), ALIAS);
     let is_referenced = build::exists(build::select([build::integer(1)], from, Some(is_parent)));
-    validation::no_rows(catalog, &rows, Some(is_referenced), error)
+    let children = build::table(table_name(catalog, &rows));
+    let query = validation::any_referencing_row(catalog, child, key, children, is_referenced).into();
+    DdlStep::Check { locked_tables: vec![rows], query, owner: None, error, subject: Validated::Rows }
 }
 
 /// An index that a later step of the statement creates on the target of a transfer.
