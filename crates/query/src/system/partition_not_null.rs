@@ -12,6 +12,10 @@ use atoll_sql::syntax::{build, parse_expression};
 /// The number of guards of a CHECK constraint that stores a NOT NULL.
 pub const GUARDS: usize = 2;
 
+/// The start of the name of a constraint that was declared without one. No catalog shows that name, so it must not be
+/// one that a user would choose.
+pub const UNNAMED: &str = "atoll.partition";
+
 /// Returns the condition that follows the guards. IS NOT NULL would also test the fields of a composite value.
 pub fn condition(column: &str) -> Expr {
     let left = Box::new(build::column(column));
@@ -33,6 +37,15 @@ pub fn column_of(table: &Table, check: &Check) -> Option<String> {
     let ExprKind::Distinct { left, .. } = operands.pop()?.kind else { return None };
     let ExprKind::Column(names) = &left.kind else { return None };
     names.last().map(|name| name.as_str().to_owned())
+}
+
+/// Returns the stored name and the column of each NOT NULL constraint that a fragment has itself.
+pub fn own_constraints<'t>(table: &'t Table, fragment: &str) -> Vec<(&'t str, String)> {
+    let members = table.partition_members.iter().filter(|member| {
+        member.guards == GUARDS && member.fragment == fragment && !table.is_hidden_constraint(&member.name)
+    });
+    let checks = members.filter_map(|member| table.checks.iter().find(|check| check.name == member.name));
+    checks.filter_map(|check| Some((check.name.as_str(), column_of(table, check)?))).collect()
 }
 
 /// Returns the columns that are NOT NULL by a constraint of the partition at `position`, or of a partition above it.

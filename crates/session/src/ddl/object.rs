@@ -11,7 +11,6 @@ use atoll_model::{
     Securable, Table, TypeKind, choose_name,
 };
 use atoll_query::routines;
-use atoll_query::system::partition_not_null;
 use atoll_sql::syntax::quote_identifier;
 use atoll_sql::syntax::tree::{ObjectAction, ObjectKind, ObjectName, Phrase, QualifiedName, Statement};
 
@@ -212,9 +211,6 @@ pub(super) fn constraint(
 ) -> Result<ObjectId> {
     if let Some(table) = catalog.tables().get(&parent) {
         if let Some(stored) = stored_constraint(table, fragment, name) {
-            if table.checks.iter().any(|own| own.name == stored && partition_not_null::is_stored_in(table, own)) {
-                return Err(unsupported_for_not_null(name));
-            }
             return part(catalog, ObjectKind::Constraint, parent, &stored);
         }
         if table.has_constraint(name) {
@@ -277,10 +273,6 @@ pub(super) fn inherits_constraint(table: &Table, fragment: &str, name: &str) -> 
     table.has_constraint(name) && table.applies_to(name, parent)
 }
 
-fn unsupported_for_not_null(name: &str) -> Error {
-    Error::unsupported(format!("this statement is not supported for NOT NULL constraint \"{name}\""))
-}
-
 /// Looks up a trigger, policy or constraint.
 fn part(catalog: &Catalog, kind: ObjectKind, parent: RelationId, name: &str) -> Result<ObjectId> {
     let object = match kind {
@@ -296,7 +288,7 @@ fn part(catalog: &Catalog, kind: ObjectKind, parent: RelationId, name: &str) -> 
         .get(&parent)
         .is_some_and(|table| table.columns.iter().any(|column| column.not_null_name.as_deref() == Some(name)));
     if kind == ObjectKind::Constraint && is_not_null {
-        return Err(unsupported_for_not_null(name));
+        return Err(Error::unsupported(format!("this statement is not supported for NOT NULL constraint \"{name}\"")));
     }
     let parent_kind = if catalog.types().contains_key(&parent) { "domain" } else { "table" };
     let message =

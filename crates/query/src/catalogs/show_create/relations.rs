@@ -10,6 +10,7 @@ use crate::catalogs::dependencies::is_identity_sequence;
 use crate::catalogs::rules;
 use crate::catalogs::table::Context;
 use crate::system::members::{ConstraintEntry, ConstraintKind, TableEntry, TriggerEntry};
+use crate::system::partition_not_null;
 use crate::system::print::{self, clause, commas, when};
 use crate::system::reader::type_ref;
 use atoll_model::table_options::TableOptions;
@@ -103,13 +104,18 @@ pub(super) fn complete(cx: &Context<'_>, id: RelationId) -> Vec<String> {
     all
 }
 
-/// Returns the statements for the NOT NULL constraints that a partition does not inherit.
+/// Returns the statements for the NOT NULL constraints that a partition has itself.
 fn not_null(cx: &Context<'_>, entry: TableEntry<'_>) -> Vec<String> {
-    let inherited = entry.parent().map(TableEntry::not_null_columns).unwrap_or_default();
-    let columns = entry.not_null_columns().into_iter().filter(|column| !inherited.contains(column));
-    list(columns.map(|column| {
-        let name = entry.name();
-        format!("ALTER TABLE {} ALTER {} SET NOT NULL", cx.reader.relation(&name), quote_identifier(&column))
+    let Some(partition) = entry.partition else { return vec![] };
+    let constraints = partition_not_null::own_constraints(entry.table, &partition.name);
+    list(constraints.into_iter().map(|(name, column)| {
+        let relation = cx.reader.relation(&entry.name());
+        let column = quote_identifier(&column);
+        if name.starts_with(partition_not_null::UNNAMED) {
+            format!("ALTER TABLE {relation} ALTER {column} SET NOT NULL")
+        } else {
+            format!("ALTER TABLE {relation} ADD CONSTRAINT {} NOT NULL {column}", quote_identifier(name))
+        }
     }))
 }
 

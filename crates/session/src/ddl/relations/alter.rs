@@ -340,7 +340,10 @@ fn change_constraint(
     action: &TableAction,
     bound: &mut BoundDdl,
 ) -> Result<()> {
-    let Some(stored) = object::stored_constraint(table, fragment, name) else {
+    // IF EXISTS may be meant for a CHECK constraint that is already gone, and must then keep the NOT NULL.
+    let is_optional = matches!(action, TableAction::DropConstraint { if_exists: true, .. });
+    let former = || partition_not_null::find_by_former_name(table, fragment.filter(|_| !is_optional)?, name);
+    let Some(stored) = object::stored_constraint(table, fragment, name).or_else(former) else {
         let relation = fragment.unwrap_or(table.name.as_str());
         if let Some(stored) = object::possible_constraint(table, fragment, name) {
             return Err(Error::unsupported(format!(
@@ -350,7 +353,7 @@ fn change_constraint(
             .hint("Use the new name, or rename that constraint."));
         }
         let message = format!("constraint \"{name}\" of relation \"{relation}\" does not exist");
-        if matches!(action, TableAction::DropConstraint { if_exists: true, .. }) {
+        if is_optional {
             bound.notice("00000", format!("{message}, skipping"));
             return Ok(());
         }

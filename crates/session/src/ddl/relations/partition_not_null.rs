@@ -6,11 +6,7 @@ use crate::ddl::steps::CatalogPreview;
 use crate::ddl::table_parts::column;
 use crate::ddl::{Binder, BoundDdl};
 use atoll_model::{Check, Error, ErrorKind, Result, Table, TableChange, choose_name};
-use atoll_query::system::partition_not_null as stored;
-
-/// The start of the name of a constraint that was declared without one. No catalog shows that name, so it must not be
-/// one that a user would choose.
-const UNNAMED: &str = "atoll.partition";
+use atoll_query::system::partition_not_null::{self as stored, UNNAMED};
 
 /// Returns the name that the user has given to a constraint.
 pub(super) fn declared_name(check: &Check) -> Option<String> {
@@ -57,16 +53,28 @@ pub(super) fn remove(table: &Table, fragment: &str, column: &str, bound: &mut Bo
         let message = format!("column \"{column}\" is marked NOT NULL in parent table");
         return Err(Error::new(ErrorKind::InvalidTableDefinition, message));
     }
-    for check in &table.checks {
-        if table.partition_member(&check.name).is_some_and(|member| member.fragment == fragment)
-            && !table.is_hidden_constraint(&check.name)
-            && stored::column_of(table, check).as_deref() == Some(column)
-        {
+    for (name, own) in stored::own_constraints(table, fragment) {
+        if own == column {
             check_not_in_key(table, fragment, column)?;
-            bound.alter(table, TableChange::DropConstraint { name: check.name.clone() });
+            bound.alter(table, TableChange::DropConstraint { name: name.to_owned() });
         }
     }
     Ok(())
+}
+
+/// Returns the stored name of an unnamed NOT NULL of a fragment, if release 0.5 could have called it `name`. That
+/// release made it a CHECK constraint, which only DROP CONSTRAINT could remove.
+pub(super) fn find_by_former_name(table: &Table, fragment: &str, name: &str) -> Option<String> {
+    let unnumbered = name.trim_end_matches(|c: char| c.is_ascii_digit());
+    let number = &name[unnumbered.len()..];
+    let is_generated = |relation: &str, column: &str, label: &str| {
+        name == choose_name(relation, column, &format!("{label}{number}"), |_| false)
+    };
+    let (found, _) = stored::own_constraints(table, fragment).into_iter().find(|(own, column)| {
+        own.starts_with(UNNAMED)
+            && (is_generated(table.name.as_str(), column, "not_null") || is_generated(fragment, column, "check"))
+    })?;
+    Some(found.to_owned())
 }
 
 /// Returns the column, if the constraint with this stored name is the NOT NULL of a partition.
