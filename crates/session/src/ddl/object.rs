@@ -251,8 +251,13 @@ pub(super) fn possible_constraint<'t>(table: &'t Table, fragment: Option<&str>, 
     let position = fragment.and_then(|own| table.fragments.position_of(own));
     let is_possible = |stored: &str| {
         let Some((stem, label)) = split_label(stored) else { return false };
-        if table.partition_member(stored).is_none() {
+        let Some(member) = table.partition_member(stored) else {
             return stored == choose_name(&table.name, name, label, |_| false);
+        };
+        // A constraint that has all of the rest as its name explains the prefix, unless one also has `name`.
+        let rest = stem.strip_prefix(member.fragment.as_str()).and_then(|rest| rest.strip_prefix('_'));
+        if rest.is_some_and(|rest| rest != name && table.has_constraint(rest)) && !table.has_constraint(name) {
+            return false;
         }
         let mut tails = stem.match_indices('_').map(|(at, _)| &stem[at + 1..]);
         tails.any(|tail| tail == name || (tail.len() >= MIN_TRUNCATED_PART && name.starts_with(tail)))
