@@ -176,9 +176,11 @@ fn compare_scripts(testbed: &mut Testbed, layout: Layout, scripts: &[PathBuf]) -
         let comparison = |runner: &mut Runner| runner.compare_script(&text, WAIT_TIMEOUT).err();
         if let Some(Mismatch { kind, detail }) = testbed.compare(&name, comparison, Option::as_ref) {
             println!("{layout:?} fails for {name}. {kind}\n{detail}\n");
+            println!("To run it alone, set ATOLL_SCHEDULE_SCRIPT={name}\n");
             failures.push(name);
         }
     }
+    println!("{layout:?}: {} of {} fixed scripts have passed", scripts.len() - failures.len(), scripts.len());
     failures
 }
 

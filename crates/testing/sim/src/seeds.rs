@@ -59,7 +59,11 @@ pub enum Trace {
 }
 
 impl Campaign<'_> {
-    fn regressions(&self) -> Result<Vec<u64>, String> {
+    /// Returns the seeds that once failed in this test.
+    ///
+    /// # Errors
+    /// Fails if a line of the list is malformed.
+    pub fn regressions(&self) -> Result<Vec<u64>, String> {
         let mut seeds = vec![];
         for line in self.regressions.lines() {
             let words: Vec<&str> = line.split('#').next().unwrap_or_default().split_whitespace().collect();

@@ -66,8 +66,10 @@ pub fn compare(
 
         reference.wait(&Expectation::any_wait())?;
         subject.wait(&Expectation { waiters: reference.running(), wait_timeout, resolves_deadlocks: true })?;
-        if reference.running().contains(&session) != (comment == "-- waits") {
-            return Err(Mismatch::new("the script is wrong", format!("about whether {sql} waits")));
+        let waits = reference.running().contains(&session);
+        if waits != (comment == "-- waits") {
+            let behavior = if waits { "waits" } else { "does not wait" };
+            return Err(Mismatch::new("the script is wrong", format!("in PostgreSQL, {sql} {behavior}")));
         }
         compare_outcomes(reference, subject, &latest_sql)?;
     }

@@ -30,8 +30,8 @@ pub use run::simulate;
 
 use super::child;
 
-/// The number of fixed seeds in the default tier.
-const FIXED_SEEDS: u64 = 4;
+/// The number of fixed seeds in the default tier, besides the regressions.
+const FIXED_SEEDS: u64 = 3;
 
 /// Runs one seed. With `ATOLL_SIM_CONTINUE`, a failure becomes a part of the report.
 fn run_seed(run: Run) -> Result<Report, String> {
@@ -49,9 +49,10 @@ fn run_seed(run: Run) -> Result<Report, String> {
 fn random_scenarios_keep_all_guarantees() -> Result<(), Box<dyn Error>> {
     let test = child::test_name();
     let is_timed = env::var_os("ATOLL_SIM_SECONDS").is_some();
-    let is_enough = |report: &Report| is_timed || report.runs + report.findings.len() as u64 >= FIXED_SEEDS;
-    let search =
-        atoll_sim::explore(child::campaign(&test), is_enough, run_seed).inspect_err(|error| println!("{error}"))?;
+    let campaign = child::campaign(&test);
+    let fixed_runs = campaign.regressions()?.len() as u64 + FIXED_SEEDS;
+    let is_enough = |report: &Report| is_timed || report.runs + report.findings.len() as u64 >= fixed_runs;
+    let search = atoll_sim::explore(campaign, is_enough, run_seed).inspect_err(|error| println!("{error}"))?;
     if !search.is_replay {
         println!("{}", search.total.coverage()?);
     }
