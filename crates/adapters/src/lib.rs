@@ -13,3 +13,6 @@ mod redis;
 pub mod services;
 pub mod site;
 pub mod transport;
+
+#[cfg(test)]
+use atoll_defects as _;

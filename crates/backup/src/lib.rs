@@ -51,3 +51,6 @@ pub use manifest::{BackupSummary, Chunk, Manifest, ObjectRef, sha256};
 pub use retention::apply_retention;
 pub use store::RepositoryStore;
 pub use verify::{Verified, backups_to_verify, verify_backups};
+
+#[cfg(test)]
+use atoll_defects as _;

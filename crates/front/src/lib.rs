@@ -178,3 +178,6 @@ fn start_listeners(
     tasks.close();
     Ok(FrontHandle { sql_addr, http_addrs, draining, sql_task, shutdown, tasks, database })
 }
+
+#[cfg(test)]
+use atoll_defects as _;

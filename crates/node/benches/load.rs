@@ -5,8 +5,6 @@
 //! `cargo bench -p atoll-node [-- NAME]` prints microseconds per row. The differences between the lines are the cost of
 //! row placement, cross-fragment uniqueness checks and foreign keys.
 
-#[path = "../tests/node/defects.rs"]
-mod defects;
 #[path = "../tests/node/fixture/mod.rs"]
 mod fixture;
 

@@ -40,3 +40,6 @@ pub use coordinator::TransactionOptions;
 pub use node::Node;
 pub use sites::leaderless::{Peers, Replicator};
 pub use sites::registry::Environment;
+
+#[cfg(test)]
+use atoll_defects as _;

@@ -30,3 +30,6 @@ mod records;
 pub mod resets;
 pub mod timestamps;
 mod wire;
+
+#[cfg(test)]
+use atoll_defects as _;

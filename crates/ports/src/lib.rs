@@ -67,3 +67,6 @@ pub mod work;
 pub use atoll_scheduler as scheduler;
 pub use atoll_scheduler::waits;
 pub use cluster::slots;
+
+#[cfg(test)]
+use atoll_defects as _;

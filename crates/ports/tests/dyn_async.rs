@@ -1,5 +1,6 @@
 //! Methods under `#[dyn_async]` behave like ordinary async methods.
 
+use atoll_defects as _;
 use atoll_macros::dyn_async;
 use futures::FutureExt;
 use std::fmt::Display;

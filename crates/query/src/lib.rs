@@ -41,3 +41,6 @@ pub mod uuids;
 
 pub use lower::LoweredFunctions;
 pub use read::{Workspace, WorkspaceOptions};
+
+#[cfg(test)]
+use atoll_defects as _;

@@ -31,3 +31,6 @@ pub mod systemd;
 pub mod text_file;
 pub mod units;
 pub mod wiring;
+
+#[cfg(test)]
+use atoll_defects as _;

@@ -31,3 +31,6 @@ pub use engine::SqlEngine;
 pub use settings::check_audit_classes;
 pub use shared::EngineOptions;
 pub use shared::audit_log::{AuditLog, AuditSink};
+
+#[cfg(test)]
+use atoll_defects as _;

@@ -2,6 +2,7 @@
 
 mod world;
 
+use atoll_defects as _;
 use world::{Client, TestResult, TestServer};
 
 async fn with_sites(fixture: &TestServer) -> Result<Client, Box<dyn std::error::Error>> {

@@ -6,6 +6,7 @@
 mod server;
 mod world;
 
+use atoll_defects as _;
 use server::Server;
 use std::time::{Duration, Instant};
 use world::{Client, TestResult, TestServer};

@@ -5,6 +5,7 @@
 
 mod world;
 
+use atoll_defects as _;
 use atoll_model::{ErrorKind, Result};
 use world::TestServer;
 

@@ -3,6 +3,7 @@
 
 mod world;
 
+use atoll_defects as _;
 use atoll_model::Result;
 use atoll_ports::session::{Credentials, Database};
 use world::{TestResult, TestServer};

@@ -4,6 +4,7 @@ mod spilling;
 mod workloads;
 mod world;
 
+use atoll_defects as _;
 use atoll_model::{Result, SqlType, Value};
 use atoll_ports::session::{Database, Prepared, Session, Startup};
 use std::sync::Arc;

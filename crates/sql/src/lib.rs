@@ -16,3 +16,6 @@ pub mod planner;
 pub mod stack;
 pub mod syntax;
 pub mod types;
+
+#[cfg(test)]
+use atoll_defects as _;

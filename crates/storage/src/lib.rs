@@ -26,3 +26,6 @@ pub use kv::{
     TxnOptions, View,
 };
 pub use verify::{Losses, StoppedStore};
+
+#[cfg(test)]
+use atoll_defects as _;

@@ -1,8 +1,6 @@
 //! Tests that sorted entries are merged into an index correctly, whatever writers do between the steps.
 
-#[path = "../../node/tests/node/defects.rs"]
-mod defects;
-
+use atoll_defects as _;
 use atoll_model::{
     Column, ColumnId, ColumnMask, ErrorKind, Index, IndexDefinition, IndexId, RelationId, Result, Row, SqlType, Table,
     Value,
@@ -48,7 +46,6 @@ struct Fixture {
 
 impl Fixture {
     async fn new(rows: impl IntoIterator<Item = Values>, unique: bool, covering: bool) -> Result<Fixture> {
-        defects::exit_on_defect();
         let directory = tempfile::tempdir().expect("a temporary directory should be created");
         let options =
             StoreOptions { disk_reserve: 0, bulk_keys: 8, transaction_bytes: 4 << 20, ..StoreOptions::default() };

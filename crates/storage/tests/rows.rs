@@ -2,6 +2,7 @@
 //! the encodings are in `src/rows/fuzzing.rs`.
 
 use arrow_array::{Array, RecordBatch};
+use atoll_defects as _;
 use atoll_model::term_search::{TermClause, TermSearch, TermSet};
 use atoll_model::{
     CollatedOrder, Column, ColumnId, ColumnMask, ErrorKind, ExactType, Fragment, FragmentBounds, FragmentId,

@@ -4,9 +4,7 @@
 //! data survives, so unreadable data before a later commit is corruption. In that case the store fails to open and
 //! changes no files.
 
-#[path = "../../node/tests/node/defects.rs"]
-mod defects;
-
+use atoll_defects as _;
 use atoll_model::{Error, ErrorKind};
 use atoll_storage::{Store, StoreOptions, TxnOptions};
 use rand::rngs::StdRng;
@@ -39,8 +37,6 @@ struct CrashedStore {
 }
 
 fn options() -> StoreOptions {
-    // Every test calls this before it opens a store.
-    defects::exit_on_defect();
     // Prevent background syncs and flushes during a test.
     StoreOptions { sync_interval: Duration::from_secs(3600), disk_reserve: 0, ..StoreOptions::default() }
 }

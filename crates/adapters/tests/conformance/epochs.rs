@@ -10,7 +10,6 @@ use std::path::Path;
 use std::sync::Arc;
 
 fn open(dir: &Path) -> Result<Arc<EmbeddedEngine>> {
-    crate::defects::exit_on_defect();
     let store = Store::open(dir, StoreOptions { disk_reserve: 0, ..StoreOptions::default() })?;
     EmbeddedEngine::new(Arc::new(store), ParticipantId(1), 1 << 20)
 }

@@ -54,7 +54,6 @@ const EMBEDDED: EngineCapabilities = EngineCapabilities {
 
 /// Creates an embedded engine in a temporary directory.
 pub fn engine() -> CheckResult<(Arc<EmbeddedEngine>, TempDir)> {
-    crate::defects::exit_on_defect();
     let dir = tempfile::tempdir()?;
     let store = Store::open(dir.path(), StoreOptions { disk_reserve: 0, ..StoreOptions::default() })?;
     store.allow_large_values();
@@ -217,7 +216,6 @@ pub fn mysql(id: u32, url: &str, options: &[(&str, &str)]) -> Result<Arc<dyn Sit
 }
 
 pub fn definition(engine: SiteEngine, id: u32, url: &str, options: &[(&str, &str)]) -> Definition {
-    crate::defects::exit_on_defect();
     let url = ("url", url);
     let options = options.iter().chain(std::iter::once(&url)).map(|(k, v)| ((*k).to_owned(), (*v).to_owned()));
     Definition { id: SiteId(id), name: format!("site{id}"), engine, options: options.collect() }

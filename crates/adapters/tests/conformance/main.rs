@@ -5,8 +5,6 @@ mod answers;
 mod application_name;
 mod buffered_writes;
 mod caches;
-#[path = "../../../node/tests/node/defects.rs"]
-mod defects;
 mod deferred_inserts;
 mod definitions;
 mod digests;
@@ -36,6 +34,7 @@ mod views;
 mod windows;
 mod writes;
 
+use atoll_defects as _;
 use fixture::{Fixture, TestResult};
 
 /// Runs each check on each engine. The checks of a group share one fixture and use separate tables.

@@ -13,6 +13,7 @@ mod requests;
 mod stalls;
 mod streams;
 
+use atoll_defects as _;
 use fixture::{Fixture, TestResult};
 
 /// Runs each check on each kind of network, with its own nodes.

@@ -119,6 +119,7 @@ pub async fn errors_are_preserved(fixture: &Fixture) -> TestResult {
 }
 
 pub async fn panics(fixture: &Fixture) -> TestResult {
+    let _tolerance = atoll_defects::tolerate();
     let node = fixture.listen(stream_handler(|_, _| async { panic!("deliberate panic in a test") })).await?;
     let (_, error) = drain(&mut fixture.open_stream(&node, "").await?.incoming).await?;
     assert_eq!(error.ok_or("the stream ended without an error")?.kind(), ErrorKind::Internal);

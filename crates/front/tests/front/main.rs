@@ -10,3 +10,5 @@ mod raw;
 mod request;
 mod tls;
 mod wire;
+
+use atoll_defects as _;

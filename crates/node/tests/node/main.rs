@@ -4,7 +4,6 @@ mod adoption;
 mod atomic;
 mod change_log;
 mod ddl;
-mod defects;
 mod fixture;
 mod groups;
 mod ingestion;
@@ -21,3 +20,5 @@ mod transactions;
 mod upgrade;
 mod verify;
 mod writes;
+
+use atoll_defects as _;

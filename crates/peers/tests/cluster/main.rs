@@ -5,14 +5,13 @@
 //! quickly. Safety properties are checked continuously.
 
 mod coordinator;
-#[path = "../../../node/tests/node/defects.rs"]
-mod defects;
 mod membership;
 mod process;
 mod registry;
 mod servers;
 mod timestamps;
 
+use atoll_defects as _;
 use std::time::{Duration, Instant};
 
 type TestResult = Result<(), Box<dyn std::error::Error>>;

@@ -40,7 +40,6 @@ impl Process {
         // Use one worker thread, so that blocking it pauses the whole process.
         let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build();
         let runtime = runtime.map_err(|error| Error::internal(error.to_string()))?;
-        crate::defects::exit_on_defect();
         let store = Arc::new(Store::open(dir.join(node.to_string()), StoreOptions::default())?);
         let record = runtime.block_on(IncarnationRecord::begin(&store, None))?;
         let identity = Identity { cluster, node: NodeId(node), incarnation_record: record, address: address(node) };

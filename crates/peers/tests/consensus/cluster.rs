@@ -146,7 +146,6 @@ impl Cluster {
 
 /// Opens a store, retrying while its previous owner still holds the lock.
 pub async fn open(dir: PathBuf) -> Result<Arc<Store>> {
-    crate::defects::exit_on_defect();
     let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
         let dir = dir.clone();

@@ -1,12 +1,11 @@
 //! Tests for the replicated state machine through its public interface, with partitions, crashes and restarts.
 
 mod cluster;
-#[path = "../../../node/tests/node/defects.rs"]
-mod defects;
 mod interrupted_snapshot;
 mod leases;
 mod upgrade;
 
+use atoll_defects as _;
 use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, NodeId};
 use atoll_peers::consensus::{Consensus, Registry as _, check_cluster};

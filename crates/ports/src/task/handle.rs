@@ -140,6 +140,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_panic_reaches_the_caller() {
+        let _tolerance = atoll_defects::tolerate();
         let read = spawn(panicking()).result().await.expect_err("the task panics");
         let write = spawn(panicking()).write_result().await.expect_err("the task panics");
         for (error, is_unknown) in [(read, false), (write, true)] {

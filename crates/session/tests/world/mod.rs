@@ -2,9 +2,6 @@
 
 #![allow(dead_code, reason = "each test binary uses only part of this module")]
 
-#[path = "../../../node/tests/node/defects.rs"]
-mod defects;
-
 use arrow_schema::DataType;
 use atoll_adapters::site::embedded::EmbeddedEngine;
 use atoll_model::{Error, Result, Site as Definition, SqlType, Value, text};
@@ -39,7 +36,6 @@ impl TestServer {
     }
 
     pub async fn with_workspace(workspace: WorkspaceOptions) -> TestResult<TestServer> {
-        defects::exit_on_defect();
         let dir = tempfile::tempdir()?;
         let store = Arc::new(Store::open(dir.path(), StoreOptions { disk_reserve: 0, ..StoreOptions::default() })?);
         let embedded = EmbeddedEngine::new(store, ParticipantId(0), 16 << 20)?;

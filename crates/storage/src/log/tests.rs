@@ -128,6 +128,7 @@ async fn random_changes_match_a_model() -> TestResult {
 
 #[tokio::test]
 async fn waiting_writes_share_a_round_and_see_each_other() -> TestResult {
+    let _tolerance = atoll_defects::tolerate();
     let dir = LogDir::new()?;
     let log = open(dir.path(), 1 << 20)?;
     let (resume, paused) = mpsc::channel::<()>();

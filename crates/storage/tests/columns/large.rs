@@ -260,6 +260,7 @@ async fn first_large_value_raises_the_format_once_that_is_allowed() -> TestResul
 
 #[tokio::test]
 async fn unread_value_stays_in_its_row() -> TestResult {
+    let _tolerance = atoll_defects::tolerate();
     let dir = tempfile::tempdir()?;
     let fixture = open(dir.path())?;
     fixture.store.allow_large_values();

@@ -10,6 +10,7 @@ mod sampling;
 use arrow_array::cast::AsArray;
 use arrow_array::types::Int64Type;
 use arrow_array::{Array, ArrayRef, RecordBatch};
+use atoll_defects as _;
 use atoll_model::{Column, ColumnId, ColumnMask, RelationId, SqlType, Table, Value};
 use atoll_storage::columns::Filter;
 use atoll_storage::rows::{Change, ScanPlan, TableCodec, WriteContext};

@@ -1,8 +1,6 @@
 //! Tests for the guarantees of the key-value layer.
 
 mod builds;
-#[path = "../../../node/tests/node/defects.rs"]
-mod defects;
 mod durability;
 mod epochs;
 mod isolation;
@@ -17,6 +15,7 @@ mod prepared_model;
 mod replication;
 mod undo;
 
+use atoll_defects as _;
 use atoll_storage::{Isolation, LockWait, Space, Store, StoreOptions, Txn, TxnOptions};
 use std::ops::Bound;
 use std::sync::Arc;
@@ -27,8 +26,6 @@ type TestResult = Result<(), Box<dyn std::error::Error>>;
 const WAIT: LockWait = LockWait::Timeout(Duration::from_secs(20));
 
 fn options() -> StoreOptions {
-    // Every test calls this before it opens a store.
-    defects::exit_on_defect();
     // Use a small memtable so that flushes and compactions occur during tests. Disable the disk reserve so that the
     // tests run on any volume.
     StoreOptions { memtable_bytes: 256 << 10, bulk_keys: 1000, disk_reserve: 0, ..StoreOptions::default() }

@@ -118,6 +118,7 @@ mod tests {
 
     #[test]
     fn maps_error_numbers_to_kinds() {
+        let _tolerance = atoll_defects::tolerate();
         assert_eq!(server_error(1213, "Deadlock found").kind(), ErrorKind::Deadlock);
         assert_eq!(server_error(1927, "Connection was killed").kind(), ErrorKind::SiteUnavailable);
         assert_eq!(server_error(9999, "?").kind(), ErrorKind::Internal);

@@ -109,7 +109,6 @@ impl Cluster {
     async fn launch(&mut self, node_index: usize, backup: &Backup, mark_stale: bool) -> Result<Node> {
         let directory = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir());
         let directory = directory.map_err(|error| Error::internal(error.to_string()))?;
-        crate::defects::exit_on_defect();
         let store = Store::open(directory.path(), StoreOptions { disk_reserve: 0, ..StoreOptions::default() })?;
         self.directories.push(directory);
         let space = store.space(&self.sites[node_index].to_string())?;

@@ -136,7 +136,6 @@ impl Simulation {
         // Prefer a memory file system, because there are thousands of commits and none needs to be durable.
         let directory = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir());
         let directory = directory.map_err(|error| Error::internal(error.to_string()))?;
-        crate::defects::exit_on_defect();
         let store = Store::open(directory.path(), StoreOptions { disk_reserve: 0, ..StoreOptions::default() })?;
         Ok(Simulation {
             rng: StdRng::seed_from_u64(seed),

@@ -33,7 +33,6 @@ fn directory() -> Result<tempfile::TempDir> {
 
 impl ReplicaPair {
     fn open(directory: &Path) -> Result<ReplicaPair> {
-        crate::defects::exit_on_defect();
         let store = Store::open(directory, StoreOptions::default())?;
         let table = table(Conflict::Lww)?;
         let replica = |site| Replica::new(SiteId(site), table.fragments[0].id, table.clone());

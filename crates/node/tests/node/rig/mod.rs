@@ -89,7 +89,6 @@ pub struct NodeIncarnation {
 
 impl NodeIncarnation {
     fn start(dir: &TempDir, timeout: Duration) -> TestResult<Self> {
-        crate::defects::exit_on_defect();
         let runtime = runtime()?;
         let faults = Arc::<FaultInjector>::default();
         let (store, node) = runtime.block_on(async {

@@ -116,6 +116,7 @@ fn run_child<T: Serialize + DeserializeOwned>(
         .env_clear()
         .envs(env::vars_os().filter(|(name, _)| name.to_str().is_some_and(is_inherited)))
         .env("ATOLL_TEST_CHECKS", "1")
+        .env(atoll_defects::OWN_OBSERVERS, "1")
         .env("LD_PRELOAD", world::compile_library()?)
         .env("TMPDIR", scratch.path())
         .env(SEED_VARIABLE, seed.to_string())

@@ -24,6 +24,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("atoll-collation", &["atoll-model"]),
     ("atoll-protocol", &["atoll-model"]),
     ("atoll-sim", &["atoll-model", "atoll-protocol"]),
+    ("atoll-defects", &["atoll-model"]),
     ("atoll-scheduler", &["atoll-model"]),
     ("atoll-ports", &["atoll-macros", "atoll-model", "atoll-scheduler"]),
     ("atoll-storage", &["atoll-collation", "atoll-model", "atoll-scheduler"]),

@@ -1,6 +1,7 @@
 //! Checks of the source code. They start no server.
 
 mod default_methods;
+mod defects;
 mod error_texts;
 mod files;
 mod invariants;
