@@ -801,6 +801,7 @@ async fn collated_scans_agree_with_sorting() -> TestResult {
 
 #[tokio::test]
 async fn sort_keys_of_another_version_disable_only_the_collated_order() -> TestResult {
+    let _tolerance = atoll_defects::tolerate();
     let (_dir, store, space) = store()?;
     let txn = store.begin(TxnOptions::default());
     let row = |id| vec![Value::Int4(id), Value::Text(String::new()), Value::Text("a".to_owned())];

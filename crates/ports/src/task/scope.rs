@@ -153,6 +153,7 @@ mod tests {
     #[tokio::test]
     async fn a_panic_in_an_essential_task_ends_the_process() -> Result<(), Box<dyn std::error::Error>> {
         const CHILD: &str = "PANIC_IN_ESSENTIAL_TASK";
+        let _tolerance = atoll_defects::tolerate();
         spawn_essential(async { assert!(std::env::var_os(CHILD).is_none()) }).await?;
         let mut child = std::process::Command::new(std::env::current_exe()?);
         let output = child.arg("a_panic_in_an_essential_task").env(CHILD, "1").output()?;

@@ -77,6 +77,7 @@ mod tests {
 
     #[test]
     fn failed_scan_does_not_look_complete() -> Result<()> {
+        let _tolerance = atoll_defects::tolerate();
         let failing = (0..10).map(|number| if number == 2 { Err(Error::internal("damaged")) } else { entry(number) });
         let outcomes: Vec<bool> = read_ahead(failing, |entries| Ok(entries.map(|own| own.is_ok()).collect()))?;
         assert_eq!(outcomes, [true, true, false]);

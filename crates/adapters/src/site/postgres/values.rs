@@ -371,6 +371,7 @@ mod tests {
 
     #[test]
     fn rejects_unrepresentable_values() {
+        let _tolerance = atoll_defects::tolerate();
         for days in [i32::MIN + 1, i32::MAX - 1] {
             assert!(decode(&SqlType::Date, &days.to_be_bytes()).is_err());
         }

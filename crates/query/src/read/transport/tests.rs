@@ -93,6 +93,7 @@ async fn equal_keys_of_different_tasks_meet() {
 
 #[tokio::test]
 async fn failure_reaches_every_consumer() {
+    let _tolerance = atoll_defects::tolerate();
     let (outbox, runtime) = outbox(None);
     let early = outbox.clone().open(NODES[0]).expect("open");
     assert!(outbox.clone().open(NODES[0]).is_err() && outbox.clone().open(NodeId(9)).is_err());

@@ -173,6 +173,7 @@ mod tests {
 
     #[test]
     fn split_row_keeps_its_format_and_is_no_ordinary_row() -> Result<()> {
+        let _tolerance = atoll_defects::tolerate();
         let key = [0, 0, 0, 3, 0, 0, 9];
         let reference = Reference { slot: 2, value: UnreadValue { bytes: 70_000, characters: 5, checksum: 7 } };
         let mut payload = Vec::new();

@@ -42,6 +42,7 @@ async fn pieces(branch: &dyn Branch, mut request: PhysicalRequest, next: Physica
         request = next.clone();
     }
     assert!(pieces.len() > 1);
+    let _tolerance = atoll_defects::tolerate();
     assert!(branch.physical(LEADER, next).await.is_err(), "the export has ended");
     Ok(pieces)
 }
@@ -78,6 +79,7 @@ async fn check_follower(engine: &Arc<EmbeddedEngine>, markers: &[CommitMarker]) 
 
 #[tokio::test]
 async fn import_recreates_rows_and_locks_without_the_marker() -> Result<()> {
+    let _tolerance = atoll_defects::tolerate();
     let (_dir, engine) = open()?;
     let (original, pieces) = export(&engine).await?;
     original.rollback();

@@ -42,6 +42,7 @@ fn format_diff(source: &str, target: &str) -> String {
 
 #[test]
 fn compares_runs_over_their_common_range() {
+    let _tolerance = atoll_defects::tolerate();
     for (source, target, expected) in [
         ("", "", "; all; 0"),
         ("1=1 2=2 3=3", "1=1 2=2 3=3", "; all; 3"),

@@ -472,7 +472,8 @@ fn read_code(path: &Path) -> std::io::Result<String> {
 
 /// Returns the directory with the sources of the crate `atoll-{name}`.
 fn source_directory(name: &str) -> PathBuf {
-    let parent = if ["e2e", "schedules", "sim", "sqltest"].contains(&name) { "crates/testing" } else { "crates" };
+    let is_testing = ["defects", "e2e", "schedules", "sim", "sqltest"].contains(&name);
+    let parent = if is_testing { "crates/testing" } else { "crates" };
     atoll_e2e::repository().join(parent).join(name).join("src")
 }
 
