@@ -210,6 +210,34 @@ fn writers_continue_while_attached_rows_are_logged() {
 }
 
 #[test]
+fn writers_continue_while_a_partition_is_truncated_before_its_drop() {
+    let cluster = Cluster::start(3);
+    let (_repository, mut client) = start_log(&cluster);
+    run_all(
+        &mut client,
+        "CREATE TABLE t (k int PRIMARY KEY, v int) PARTITION BY RANGE (k); CREATE TABLE rest PARTITION OF t DEFAULT;
+         CREATE TABLE p PARTITION OF t FOR VALUES FROM (10) TO (20); CREATE CHANGEFEED f FOR t INTO changes;
+         INSERT INTO t VALUES (10, 0)",
+    );
+    let mut writer = connect(cluster.node(2));
+    run(&mut writer, "SET lock_timeout = '5s'");
+
+    // The rows that were logged before the rollback must give no events.
+    run_all(&mut client, "BEGIN; SAVEPOINT s; TRUNCATE p; ROLLBACK TO s; TRUNCATE p");
+    run(&mut writer, "INSERT INTO t VALUES (1, 0)");
+    let insert = "SET LOCAL lock_timeout = '100ms'; INSERT INTO t VALUES (11, 0)";
+    assert_eq!(expect_sql_error(&mut writer, insert).0, "55P03");
+    run(&mut client, "COMMIT");
+
+    // DROP has only the rows to publish that arrive between the two transactions.
+    run(&mut writer, "INSERT INTO t VALUES (11, 0)");
+    run(&mut client, "DROP TABLE p");
+    assert_events_rebuild_table(&mut client);
+    let events = rows(&mut client, "SELECT op || (key->>'k') FROM changes ORDER BY event_id");
+    assert_eq!(events, ["c10", "c1", "d10", "c11", "d11"]);
+}
+
+#[test]
 fn constant_column_that_is_filled_for_an_index_gives_no_events() {
     let atoll = Atoll::start();
     let (_repository, mut client) = start_log(&atoll);
