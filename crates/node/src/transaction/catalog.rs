@@ -18,7 +18,7 @@ use atoll_model::{
     Catalog, EntryTable, Error, ErrorKind, Footprint, Fragment, IndexId, RelationId, Result, SiteEngine, SiteId, Table,
 };
 use atoll_ports::cluster::PrivateObjects;
-use atoll_ports::site::{Isolation, ScanRequest};
+use atoll_ports::site::{Isolation, ScanRequest, Site};
 use parking_lot::Mutex;
 use std::sync::{Arc, OnceLock};
 
@@ -342,6 +342,28 @@ impl CatalogView<'_> {
             let mut later = self.snapshot_state.later_catalog.lock();
             *later = Some(self.node.catalog.current.load_full());
         }
+    }
+
+    /// Returns true if a branch at `site` may take its snapshot only when a read reaches it. A group or another node
+    /// does that, unless the statement has a timestamp.
+    pub(super) fn may_defer_snapshot(&self, site: SiteId) -> bool {
+        let defers = |site: Arc<dyn Site>| match site.engine() {
+            SiteEngine::Embedded => site.local_store().is_none(),
+            engine => engine == SiteEngine::Quorum,
+        };
+        self.node.role.term.is_some()
+            && self.snapshot_state.current().is_none()
+            && self.node.sites.site(site).is_ok_and(defers)
+    }
+
+    /// Repeats the `check` that preceded a read, if DDL may have come before its
+    /// [deferred](CatalogView::may_defer_snapshot) snapshot. Call it once the site has answered.
+    pub(super) fn check_again(&self, check: impl FnOnce(&Self) -> Result<()>) -> Result<()> {
+        if self.sees_newest_catalog() {
+            return Ok(());
+        }
+        self.record_later_catalog();
+        check(self)
     }
 
     /// Checks that a saved snapshot has the rows of a table that a STABLE function has bound with a newer catalog.

@@ -62,7 +62,14 @@ impl Reader<'_> {
         let branch = self.snapshots.branch_for_read(replica.site).await?;
         self.catalog.confirm_serves(&fragment.table, fragment.position, replica.site).await?;
         let branch = reading_branch(self.snapshots.snapshot_state, replica.site, branch);
-        self.branches.detect_site_failure(replica.site, branch.get(&replica, key).await)
+        let is_deferred = self.catalog.may_defer_snapshot(replica.site);
+        let row = self.branches.detect_site_failure(replica.site, branch.get(&replica, key).await)?;
+        if is_deferred {
+            self.catalog.check_again(|catalog| {
+                catalog.check_serves(&fragment.table, fragment.position, replica.site, UsedIndexes::None)
+            })?;
+        }
+        Ok(row)
     }
 
     pub(super) async fn get_single_row(
@@ -248,23 +255,30 @@ impl Reader<'_> {
     fn read_at<T: Send + 'static>(
         &self,
         open: &OpenSite,
-        check_serves: impl FnOnce(&CatalogView<'_>) -> Result<()> + Send + 'static,
+        check_serves: impl Fn(&CatalogView<'_>) -> Result<()> + Send + 'static,
         read: impl FnOnce(&dyn Branch) -> Result<Chunks<T>> + Send + 'static,
     ) -> Result<Chunks<T>> {
+        let site = open.site.id();
         let may_read = self.leaderless_state.lock().may_read();
         if let Some(branch) = self.snapshots.ready_branch(open.site.participant())?.filter(|_| may_read)
             && self.node.role.term.as_ref().is_none_or(|term| term.check_lease().is_ok())
         {
             check_serves(&self.catalog)?;
-            return read(&*reading_branch(self.snapshots.snapshot_state, open.site.id(), branch));
+            let chunks = read(&*reading_branch(self.snapshots.snapshot_state, site, branch))?;
+            if !self.catalog.may_defer_snapshot(site) {
+                return Ok(chunks);
+            }
+            let this = self.txn.upgrade().ok_or_else(Error::transaction_ended)?;
+            return Ok(checked_again(this, chunks, check_serves));
         }
         let this = self.txn.upgrade().ok_or_else(Error::transaction_ended)?;
-        let site = open.site.id();
         let opened = async move {
             let branch = this.snapshots().branch_for_read(site).await?;
             this.node.role.confirm_term().await?;
             check_serves(&this.catalog_view())?;
-            read(&*reading_branch(&this.snapshot_state, site, branch))
+            let chunks = read(&*reading_branch(&this.snapshot_state, site, branch))?;
+            let is_deferred = this.catalog_view().may_defer_snapshot(site);
+            Ok::<_, Error>(if is_deferred { checked_again(this, chunks, check_serves) } else { chunks })
         };
         Ok(stream::once(opened).try_flatten().boxed())
     }
@@ -374,6 +388,24 @@ impl Reader<'_> {
         };
         Ok(number.map(|number| FragmentVersion { site, number }))
     }
+}
+
+/// Applies [`CatalogView::check_again`] before the first chunk of a scan, or before its end if it has none.
+fn checked_again<T: Send + 'static>(
+    txn: Arc<Txn>,
+    mut chunks: Chunks<T>,
+    check_serves: impl FnOnce(&CatalogView<'_>) -> Result<()> + Send + 'static,
+) -> Chunks<T> {
+    let checked = async move {
+        let first = chunks.try_next().await?;
+        txn.catalog_view().check_again(check_serves)?;
+        let all: Chunks<T> = match first {
+            Some(first) => stream::iter([Ok(first)]).chain(chunks).boxed(),
+            None => stream::empty().boxed(),
+        };
+        Ok::<_, Error>(all)
+    };
+    stream::once(checked).try_flatten().boxed()
 }
 
 /// Counts a scan as in progress until its stream is dropped.

@@ -64,6 +64,7 @@ async fn lock_at_host(
     let locked = txn.node.deadlocks().with_deadlock_detection(txn.id, locking).await;
     let locked = txn.branches().detect_site_failure(group, locked)?;
     // The branch takes its snapshot with the request, so the replica is checked afterwards.
+    txn.catalog_view().record_later_catalog();
     txn.catalog_view().confirm_serves(table, position, group).await?;
     Ok(locked)
 }

@@ -82,6 +82,9 @@ pub(super) async fn share(
     for (request, response) in requests.values().zip(responses) {
         let Some(BranchViews { holder, tokens, guard }) = response else { continue };
         let Some(node) = reader.node.sites.node_of_participant(holder) else { continue };
+        if reader.catalog.may_defer_snapshot(request.site()) {
+            reader.catalog.record_later_catalog();
+        }
         for ((position, replica), token) in request.positions.iter().zip(&request.replicas).zip(tokens) {
             let fragment = &fragments[*position];
             reader.catalog.check_serves(&fragment.table, fragment.position, replica.site, UsedIndexes::Any)?;

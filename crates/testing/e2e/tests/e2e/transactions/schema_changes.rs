@@ -478,3 +478,35 @@ fn query_reads_no_row_that_was_written_without_its_column() {
     run(&mut reader, "BEGIN; SELECT count(*) FROM t");
     assert_eq!(sum_while_dropped(&mut reader, "b"), None);
 }
+
+/// A branch on another node takes the snapshot of a statement only with its first request.
+#[test]
+fn query_on_three_nodes_reads_no_row_that_was_written_without_its_column() {
+    let cluster = Cluster::start(3);
+    let mut owner = connect(cluster.node(3));
+    run(&mut owner, "CREATE TABLE t (id int PRIMARY KEY, a int, b int, c int, d int, v int)");
+    run(&mut owner, "INSERT INTO t VALUES (1, 1, 1, 1, 1, 1)");
+    // At least one of the two nodes does not host the table. Each runs a scan and a lookup.
+    for (node, column, comparison) in [(1, "a", ">="), (1, "b", "="), (2, "c", ">="), (2, "d", "=")] {
+        let mut reader = connect(cluster.node(node));
+        run(&mut reader, "SET atoll.relay = off");
+        run(&mut reader, "BEGIN; SELECT count(*) FROM t");
+        run(&mut owner, "SELECT pg_advisory_lock(1)");
+        let value = format!("SELECT {column} FROM t WHERE id {comparison} 1 + length(x::text)");
+        let sql = format!("SELECT coalesce(({value}), 0) FROM pg_advisory_xact_lock(1) x");
+        let result = thread::scope(|scope| {
+            let query = scope.spawn(|| reader.query(&sql));
+            await_query_result(&mut owner, "SELECT count(*) FROM pg_locks WHERE NOT granted", &["1"]);
+            run(&mut owner, &format!("ALTER TABLE t DROP {column}"));
+            run(&mut owner, "UPDATE t SET v = v + 1");
+            run(&mut owner, "SELECT pg_advisory_unlock(1)");
+            query.join().expect("the reader does not panic")
+        });
+        match result {
+            Ok(reply) => assert_eq!(reply.scalar(), Some("1"), "{sql}"),
+            // A query that starts again finds the column missing.
+            Err(error) => assert!(matches!(error.sqlstate(), Some("40001" | "42703")), "{sql}: {error}"),
+        }
+        run(&mut reader, "ROLLBACK");
+    }
+}
