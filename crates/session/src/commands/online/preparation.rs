@@ -5,7 +5,7 @@ use crate::commands::{blocking, locks, phase, reindex};
 use crate::statement::StatementContext;
 use atoll_model::{
     Catalog, Cause, Error, ErrorKind, Footprint, Preparation, PreparationStep, PreparedPart, RelationId, RelationName,
-    Result, RoutineKind, Table, TableChange, TypeKind, Volatility, probes,
+    Result, Routine, RoutineKind, Table, TableChange, TypeKind, Volatility, probes,
 };
 use atoll_ports::cluster::{Release, TableLock};
 use atoll_ports::task::delay_point;
@@ -100,10 +100,19 @@ pub(super) fn depends_on_own_changes(cx: &StatementContext, expression: &str) ->
     let has_changed_definition =
         own.routines().changes_since(committed.routines()).next().is_some() || has_altered_type(&own, &committed);
     own.routines().values().any(|routine| {
-        // An expression need not show the casts that it uses.
-        (has_changed_definition || routine.volatility != Volatility::Immutable)
-            && (routine.kind == RoutineKind::Cast || mentions(expression, routine.name.as_str()))
+        (has_changed_definition || routine.volatility != Volatility::Immutable) && may_call(expression, routine)
     })
+}
+
+/// Like [`depends_on_own_changes`], for an expression that computes a column. Indexes and constraints must trust
+/// IMMUTABLE, but a conversion runs only once, and has a defined result even if such a routine reads tables.
+pub(super) fn value_depends_on_own_changes(cx: &StatementContext, expression: &str) -> bool {
+    cx.txn.has_writes() && cx.txn.latest_catalog().routines().values().any(|routine| may_call(expression, routine))
+}
+
+fn may_call(expression: &str, routine: &Routine) -> bool {
+    // An expression need not show the casts that it uses.
+    routine.kind == RoutineKind::Cast || mentions(expression, routine.name.as_str())
 }
 
 /// Like [`depends_on_own_changes`], for the user-defined types of the values that a statement's expressions read and

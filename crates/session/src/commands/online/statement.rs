@@ -118,7 +118,10 @@ impl Change<'_> {
         let planned = steps::with_exact_binder(cx, self.text, |binder| self.plan(binder));
         let Ok((bound, Some(Plan { tasks, result, .. }))) = planned else { return false };
         let expressions: Vec<String> = tasks.iter().flat_map(Task::expressions).collect();
+        let columns = tasks.iter().filter(|task| matches!(task.work, Work::Columns { .. }));
+        let values: Vec<String> = columns.flat_map(Task::expressions).collect();
         if tasks.is_empty()
+            || values.iter().any(|expression| preparation::value_depends_on_own_changes(cx, expression))
             || expressions.iter().any(|expression| preparation::depends_on_own_changes(cx, expression))
             || preparation::types_depend_on_own_changes(cx, table, &result, &expressions)
             || !preparation::can_delegate(cx, table, locks::footprint_of(&cx.catalog(), result, &bound.steps))

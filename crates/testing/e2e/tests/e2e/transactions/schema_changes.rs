@@ -393,6 +393,7 @@ fn conversions_see_the_changes_of_their_block() {
     run(&mut client, "CREATE FUNCTION f(bigint) RETURNS int IMMUTABLE RETURN 1");
     run(&mut client, "CREATE FUNCTION is_listed(v int) RETURNS bool STABLE RETURN v IN (TABLE m)");
     run(&mut client, "CREATE DOMAIN listed AS int CHECK (is_listed(VALUE))");
+    run(&mut client, "CREATE FUNCTION total() RETURNS bigint IMMUTABLE LANGUAGE sql AS 'SELECT count(*) FROM m'");
     let overload = "CREATE FUNCTION f(int) RETURNS int IMMUTABLE RETURN 2";
     let mut check = |value: &str, change: &str, conversion: &str, expected: &str| {
         run(&mut client, &format!("DROP TABLE IF EXISTS t; CREATE TABLE t AS SELECT {value} AS v"));
@@ -406,6 +407,7 @@ fn conversions_see_the_changes_of_their_block() {
     check("lo_from_bytea(0, 'a')", "SELECT lo_put(v, 0, 'b') FROM t", "bytea USING lo_get(v)", r"\x62");
     check("1", overload, "int USING f(v)", "2");
     check("1", "INSERT INTO m VALUES (1)", "listed", "1");
+    check("1", "INSERT INTO m VALUES (1)", "bigint USING v + total()", "2");
     // This comes last, because a user-defined cast affects every expression.
     run(&mut client, "CREATE FUNCTION to_e(v int) RETURNS e STABLE RETURN (SELECT 'x'::e FROM m WHERE n = v)");
     run(&mut client, "CREATE CAST (int AS e) WITH FUNCTION to_e(int) AS ASSIGNMENT");
