@@ -250,12 +250,10 @@ pub(super) fn stored_constraint(table: &Table, fragment: Option<&str>, name: &st
 pub(super) fn possible_constraint<'t>(table: &'t Table, fragment: Option<&str>, name: &str) -> Option<&'t str> {
     let position = fragment.and_then(|own| table.fragments.position_of(own));
     let is_possible = |stored: &str| {
-        let Some((stem, label)) = split_label(stored) else { return false };
-        let Some(member) = table.partition_member(stored) else {
-            return stored == choose_name(&table.name, name, label, |_| false);
-        };
+        let Some((stem, _)) = split_label(stored) else { return false };
         // A constraint that has all of the rest as its name explains the prefix, unless one also has `name`.
-        let rest = stem.strip_prefix(member.fragment.as_str()).and_then(|rest| rest.strip_prefix('_'));
+        let member = table.partition_member(stored);
+        let rest = member.and_then(|own| stem.strip_prefix(own.fragment.as_str())?.strip_prefix('_'));
         if rest.is_some_and(|rest| rest != name && table.has_constraint(rest)) && !table.has_constraint(name) {
             return false;
         }
@@ -263,7 +261,9 @@ pub(super) fn possible_constraint<'t>(table: &'t Table, fragment: Option<&str>, 
         tails.any(|tail| tail == name || (tail.len() >= MIN_TRUNCATED_PART && name.starts_with(tail)))
     };
     let checks = table.checks.iter().map(|check| check.name.as_str());
-    let mut names = checks.chain(table.foreign_keys.iter().map(|key| key.name.as_str()));
+    let foreign_keys = table.foreign_keys.iter().map(|key| key.name.as_str());
+    let not_null = table.columns.iter().filter_map(|column| column.not_null_name.as_deref());
+    let mut names = checks.chain(foreign_keys).chain(not_null);
     names.find(|stored| is_possible(stored) && table.applies_to(stored, position))
 }
 
