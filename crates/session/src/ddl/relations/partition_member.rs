@@ -12,6 +12,7 @@ use atoll_model::{
     Catalog, CatalogCommand, Column, Error, ErrorKind, FragmentBounds, IndexDefinition, NewIndex, ObjectId,
     PartitionMember, RangeBound, Result, Table, TableChange, Value, choose_name, compare_bounds,
 };
+use atoll_ports::session::Notice;
 use atoll_query::schema::DEFINITION_SETTINGS;
 use atoll_query::{datums, user_types};
 use atoll_sql::syntax::tree::{CreateIndex, Expr, ExprKind, IsTest, QualifiedName};
@@ -43,10 +44,18 @@ pub(super) fn add_index(
 ) -> Result<()> {
     index::bind(binder, table, &mut index)?;
     let mut definition = index.declared();
+    let is_plain = !definition.unique && !definition.is_exclusion();
     // A mere index can be dropped, so it replaces a constraint only in a fragment that cannot have its own.
     let needs_constraint = index.constraint && guards(binder.catalog, table, fragment).is_ok();
     if let Some(name) = inherited_index(table, fragment, &definition, needs_constraint) {
-        bound.notice("00000", format!("index \"{name}\" already covers partition \"{fragment}\", skipping"));
+        let message = format!("index \"{name}\" already covers partition \"{fragment}\", skipping");
+        // A partition has only one primary key, so that is the inherited one.
+        if is_plain || (definition.primary && table.is_primary_key(name)) {
+            bound.notice("00000", message);
+        } else {
+            let detail = format!("If \"{name}\" is dropped, the partition will accept conflicting rows.");
+            bound.notices.push(Notice::new("WARNING", "01000", message).detail(detail));
+        }
         return Ok(());
     }
     // Several fragments can each have a primary key, so the member records it.
@@ -55,7 +64,6 @@ pub(super) fn add_index(
         let message = format!("multiple primary keys for table \"{fragment}\" are not allowed");
         return Err(Error::new(ErrorKind::InvalidTableDefinition, message));
     }
-    let is_plain = !definition.unique && !definition.is_exclusion();
     let has_one_key = table.without_shards().fragmentation_positions().len() == 1;
     let guards = match guards(binder.catalog, table, fragment) {
         // Without guards, the index also covers the other fragments. That changes no result.

@@ -101,6 +101,18 @@ fn table_with_the_same_columns_is_attached_without_a_copy() {
 }
 
 #[test]
+fn unique_index_that_a_partition_cannot_keep_raises_a_warning() {
+    let atoll = Atoll::start();
+    let client = &mut connect(&atoll);
+    run(client, "SET client_min_messages = warning");
+    run(client, "CREATE TABLE h (k int) PARTITION BY HASH (k); CREATE UNIQUE INDEX i ON h (k)");
+    run(client, "CREATE TABLE h0 PARTITION OF h FOR VALUES WITH (MODULUS 2, REMAINDER 0)");
+    run(client, "CREATE TABLE h1 PARTITION OF h FOR VALUES WITH (MODULUS 2, REMAINDER 1)");
+    run(client, "ALTER TABLE h0 ADD UNIQUE (k)");
+    assert_eq!(client.notices(), ["index \"i\" already covers partition \"h0\", skipping"]);
+}
+
+#[test]
 fn spread_table_keeps_its_fragments_as_a_partition() {
     let cluster = Cluster::start_spread(3);
     check_fragments_change_owner(cluster.node(1), cluster.node(2), "");
