@@ -133,6 +133,14 @@ impl SqlType {
         }
     }
 
+    /// Returns true for `char(n)` and its arrays.
+    pub fn is_char(&self) -> bool {
+        match self {
+            SqlType::Array(element) | SqlType::Exact(ExactType::Array(element)) => element.is_char(),
+            other => matches!(other, SqlType::Char(_)),
+        }
+    }
+
     /// Returns true for the types of points in time.
     pub fn is_date_or_timestamp(&self) -> bool {
         matches!(self.base(), SqlType::Date | SqlType::Timestamp(_) | SqlType::TimestampTz(_))

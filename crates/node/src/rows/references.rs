@@ -13,14 +13,21 @@ use std::borrow::Cow;
 /// The object ID of the type `oid`.
 const OID_TYPE: u32 = 26;
 
+/// The bytes around a string in its sort key. Indexes store such keys, so they never change.
+const SORT_KEY_START: &[u8] = &[1];
+const SORT_KEY_END: &[u8] = &[0, 0];
+
 /// How a foreign key compares its columns. Each set has one bit for each position in the key, which has at most 32.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct KeyComparison {
     /// The columns in which trailing spaces are ignored, because a `text` or `varchar` column references a `char`
-    /// column, or likewise for arrays. Several stored values of such a column reference the same row.
+    /// column, or likewise for arrays, or because it references a `bpchar` column. Several stored values of such a
+    /// column reference the same row.
     padded: u64,
     /// The columns that pair an `oid` with an `integer` or a `smallint`. They are equal modulo 2^32.
     wrapped: u64,
+    /// The columns that pair a string with the sort key of a `bpchar` column, which has no trailing spaces.
+    encoded: u64,
 }
 
 impl KeyComparison {
@@ -49,7 +56,12 @@ impl KeyComparison {
             let Some((own, other)) = child.position(*own).zip(parent.position(*other)) else { continue };
             let own = &child.columns[own];
             let other = &parent.columns[other];
-            if is_char(&other.ty) && matches!(element_type(&own.ty), SqlType::Text | SqlType::Varchar(_)) {
+            if own.ty == SqlType::Bytea && other.ty.has_text_values() {
+                comparison.encoded |= 1 << number;
+            } else if own.ty.has_text_values() && other.ty == SqlType::Bytea {
+                comparison.encoded |= 1 << number;
+                comparison.padded |= 1 << number;
+            } else if other.ty.is_char() && matches!(element_type(&own.ty), SqlType::Text | SqlType::Varchar(_)) {
                 comparison.padded |= 1 << number;
             } else if wraps(own, other) || wraps(other, own) {
                 comparison.wrapped |= 1 << number;
@@ -60,7 +72,7 @@ impl KeyComparison {
 
     /// Returns true if a child always has the same values as its parent.
     pub(crate) fn is_plain(self) -> bool {
-        self.padded == 0 && self.wrapped == 0
+        self.padded == 0 && self.wrapped == 0 && self.encoded == 0
     }
 
     /// Returns true if any column ignores trailing spaces.
@@ -76,13 +88,23 @@ impl KeyComparison {
         self.wrapped & (1 << number) != 0
     }
 
+    fn is_encoded(self, number: usize) -> bool {
+        self.encoded & (1 << number) != 0
+    }
+
+    /// Returns the sort key of the `bpchar` values that a string matches in one column of the key.
+    fn sort_key(self, number: usize, string: &str) -> Vec<u8> {
+        let string = if self.is_padded(number) { unpadded(string) } else { string };
+        [SORT_KEY_START, string.as_bytes(), SORT_KEY_END].concat()
+    }
+
     /// Given one item for each column of the key, returns those of the columns in which a child always has the same
     /// value as its parent.
     pub(crate) fn plain_columns<T: Clone>(self, items: &[T]) -> Vec<T> {
         items
             .iter()
             .enumerate()
-            .filter(|(number, _)| !self.is_padded(*number) && !self.is_wrapped(*number))
+            .filter(|(number, _)| !self.is_padded(*number) && !self.is_wrapped(*number) && !self.is_encoded(*number))
             .map(|(_, own)| own.clone())
             .collect()
     }
@@ -99,9 +121,16 @@ impl KeyComparison {
         }
     }
 
-    /// Casts the value of one column of the key between `oid` and a signed integer, if it needs that. `to` is the type
-    /// in either of the key's tables.
+    /// Casts the value of one column of the key between `oid` and a signed integer, or between a string and a sort key,
+    /// if it needs that. `to` is the type in either of the key's tables.
     pub(crate) fn wrapped_value(self, number: usize, value: &Value, to: &SqlType) -> Option<Value> {
+        if self.is_encoded(number) {
+            return match value {
+                Value::Text(string) if *to == SqlType::Bytea => Some(Value::Bytea(self.sort_key(number, string))),
+                Value::Bytea(key) if *to != SqlType::Bytea => string_of(key).map(|own| Value::Text(own.to_owned())),
+                _ => None,
+            };
+        }
         let integer = value.as_i64().filter(|_| self.is_wrapped(number))?;
         let integer = if *to == SqlType::Int8 { i64::from(integer as u32) } else { i64::from(integer as i32) };
         Some(convert_number(integer.into(), 0, to).unwrap_or(Value::Int8(integer)))
@@ -109,7 +138,7 @@ impl KeyComparison {
 
     /// Applies [`KeyComparison::wrapped_value`] to all values, for the key's columns in either of its tables.
     pub(crate) fn wrap(self, values: &mut [Value], table: &Table, columns: &[ColumnId]) {
-        if self.wrapped == 0 {
+        if self.wrapped == 0 && self.encoded == 0 {
             return;
         }
         for (number, (value, column)) in values.iter_mut().zip(columns).enumerate() {
@@ -132,11 +161,27 @@ impl KeyComparison {
         convert_all(&values, table, columns)
     }
 
+    /// Like [`assign`], for the new value that `ON UPDATE CASCADE` copies between the visible columns of the key.
+    pub(crate) fn cascade(self, number: usize, value: &Value, from: &Column, to: &Column) -> Result<Option<Value>> {
+        let cast = match value {
+            Value::Text(string) if from.is_bpchar() && to.has_stored_equality() => {
+                Some(Value::Text(unpadded(string).to_owned()))
+            }
+            // A `char` column does not store its padding, but a `bpchar` column does.
+            Value::Text(_) if from.ty.is_char() && to.is_bpchar() => Some(Value::Text(text::to_text(&from.ty, value))),
+            _ => self.wrapped_value(number, value, &to.ty),
+        };
+        assign(cast.as_ref().unwrap_or(value), &from.ty, &to.ty)
+    }
+
     /// Returns true if the key finds two lists of values equal. Each may come from either of its tables.
     pub(crate) fn matches<'v>(self, own: impl IntoIterator<Item = &'v Value>, other: &[Value]) -> bool {
         let as_oid = |value: &Value| value.as_i64().map(|integer| integer as u32);
         own.into_iter().zip(other).enumerate().all(|(number, pair)| match pair {
             (Value::Text(a), Value::Text(b)) if self.is_padded(number) => unpadded(a) == unpadded(b),
+            (Value::Text(string), Value::Bytea(key)) | (Value::Bytea(key), Value::Text(string)) => {
+                *key == self.sort_key(number, string)
+            }
             (a, b) if self.is_wrapped(number) => as_oid(a) == as_oid(b),
             // Only the conversion to the referenced type ignores the spaces in an array.
             (a, b) => are_equal(a, b) || (self.is_padded(number) && are_equal(b, a)),
@@ -166,8 +211,9 @@ fn element_type(ty: &SqlType) -> &SqlType {
     }
 }
 
-fn is_char(ty: &SqlType) -> bool {
-    matches!(element_type(ty), SqlType::Char(_))
+/// Returns the string in the sort key of a `bpchar` value.
+fn string_of(sort_key: &[u8]) -> Option<&str> {
+    std::str::from_utf8(sort_key.strip_prefix(SORT_KEY_START)?.strip_suffix(SORT_KEY_END)?).ok()
 }
 
 fn unpadded(string: &str) -> &str {
@@ -207,7 +253,7 @@ pub(crate) fn convert<'v>(value: &'v Value, to: &SqlType) -> Option<Cow<'v, Valu
 ///
 /// # Errors
 /// 22001 if a string is too long.
-pub(crate) fn assign(value: &Value, from: &SqlType, to: &SqlType) -> Result<Option<Value>> {
+fn assign(value: &Value, from: &SqlType, to: &SqlType) -> Result<Option<Value>> {
     let has_limit = matches!(
         to,
         SqlType::Varchar(Some(_))
@@ -279,7 +325,7 @@ fn are_equal(a: &Value, b: &Value) -> bool {
 /// Returns true if all values of type `ty` that equal `value` have one hash.
 pub(crate) fn has_one_hash(value: &Value, ty: &SqlType) -> bool {
     let Value::Exact(exact) = value else { return true };
-    ty.is_exact() && (is_char(ty) || !is_char(&SqlType::Exact(exact.ty().clone())))
+    ty.is_exact() && (ty.is_char() || !SqlType::Exact(exact.ty().clone()).is_char())
 }
 
 /// Returns true if an index on a column of type `ty` finds all values that equal `value`. Base types and MySQL sites index
@@ -287,7 +333,7 @@ pub(crate) fn has_one_hash(value: &Value, ty: &SqlType) -> bool {
 pub(crate) fn is_searchable(value: &Value, ty: &SqlType) -> bool {
     let Value::Exact(exact) = value else { return true };
     let own = SqlType::Exact(exact.ty().clone());
-    if is_char(&own) && !is_char(ty) {
+    if own.is_char() && !ty.is_char() {
         return false;
     }
     let has_one_text = own == *ty && !exact.text().contains(|c: char| c.is_ascii_digit());

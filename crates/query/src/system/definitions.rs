@@ -88,7 +88,12 @@ pub fn column_number(catalog: &Catalog, relation: RelationId, id: ColumnId) -> O
 pub fn partition_key(table: &Table, fragment: Option<usize>) -> Option<String> {
     let key = table.declared_key(fragment);
     let parts = table.key_positions_of(key).into_iter().map(|position| &table.columns[position]).map(|column| {
-        column.key_expression().map_or_else(|| quote_identifier(&column.name).into_owned(), |text| format!("({text})"))
+        match column.key_expression() {
+            // The hidden column of a `bpchar` key only repeats that column.
+            Some(text) if table.columns.iter().any(|own| quote_identifier(&own.name) == text) => text.to_owned(),
+            Some(text) => format!("({text})"),
+            None => quote_identifier(&column.name).into_owned(),
+        }
     });
     let list = parts.collect::<Vec<_>>().join(", ");
     Some(match key {

@@ -48,7 +48,7 @@ pub use follow::RemovedRows;
 pub use large_objects::LargeObjectAccess;
 pub use placement::{allocate_to_groups, missing_regional_groups};
 pub use site_mapping::SiteMapping;
-pub use tables::{check_bounds, check_can_rebuild, check_mergeable, partition_locality};
+pub use tables::{check_bounds, check_can_rebuild, check_mergeable, partition_locality, referenced_parent_column};
 
 use crate::{Auxiliary, Catalog, CatalogCommand, CatalogVersion, ClusterSettings, NodeId, Result};
 use placement::{global_tables, groups, layout, losses, repartition, replica_moves, sites};

@@ -152,6 +152,7 @@ fn check_partition_key(table: &Table, key: &Fragmentation) -> Result<()> {
         Fragmentation::None | Fragmentation::Nested { .. } => return Ok(()),
         // An index keeps the primary key unique across fragments, so equal values need not have the same hash.
         Fragmentation::Hash(ids) if *ids == table.key => return Ok(()),
+        _ if table.hashes_bpchar(key) => return Ok(()),
         Fragmentation::List(column) | Fragmentation::Derived { column, .. } => (std::slice::from_ref(column), false),
         Fragmentation::Hash(ids) | Fragmentation::Regional(ids) => (ids.as_slice(), false),
         Fragmentation::Range(ids) => (ids.as_slice(), true),
@@ -173,6 +174,16 @@ fn check_foreign_keys(catalog: &Catalog, table: &Table) -> Result<()> {
     for key in &table.foreign_keys {
         let Some(parent) = catalog.tables.get(&key.parent) else { continue };
         for (own, referenced) in columns(table, &key.columns).zip(columns(parent, &key.parent_columns)) {
+            let pairs_bpchar =
+                (own.is_bpchar() && referenced.is_plain_string()) || (own.is_plain_string() && referenced.is_bpchar());
+            // A row finds the fragment of its parent by the stored value.
+            let finds_parent = matches!(
+                table.fragmentation,
+                Fragmentation::Derived { parent: id, column, direct: false, .. } if id == parent.id && column == own.id
+            );
+            if pairs_bpchar && !finds_parent {
+                continue;
+            }
             if printed_type(&catalog.types, own) != printed_type(&catalog.types, referenced) {
                 let message = format!("foreign key constraint \"{}\" cannot be implemented", key.name);
                 let own = &own.name;

@@ -14,7 +14,9 @@ const ARRAY_FLAG: u32 = 1 << 30;
 const MULTIRANGE_FLAG: u32 = 1 << 29;
 
 /// `"char"`, `name`, `oid`, `bpchar` and `interval`. Such a column is usable if a reader ignores its declared type.
-const OPTIONAL_DECLARATIONS: [u32; 5] = [18, 19, 26, 1042, 1186];
+const OPTIONAL_DECLARATIONS: [u32; 5] = [18, 19, 26, BPCHAR_OID, 1186];
+
+const BPCHAR_OID: u32 = 1042;
 
 /// `regproc`, `regprocedure`, `regclass`, `regtype`, `regnamespace` and `regcollation`. The IDs of roles can change.
 const OBJECT_ID_TYPES: [u32; 6] = [24, 2202, 2205, 2206, 4089, 4191];
@@ -84,6 +86,11 @@ pub struct DeclaredType {
 }
 
 impl DeclaredType {
+    /// Returns true for `bpchar` or an array of it, if the values are stored with their trailing spaces.
+    pub fn holds_bpchar(&self) -> bool {
+        self.ty.oid == BPCHAR_OID && self.comparison == StoredComparison::Nothing
+    }
+
     /// Returns true if the column cannot be used as one of its stored type.
     pub(crate) fn is_required(&self) -> bool {
         !OPTIONAL_DECLARATIONS.contains(&self.ty.oid)

@@ -6,8 +6,8 @@
 use crate::catalog::objects::stored_settings::setting_format;
 use crate::catalog::objects::tag::words;
 use crate::{
-    CLUSTER_SETTINGS_FORMAT, Catalog, CollationRef, Collations, Column, EXACT_TYPES_FORMAT, Fragmentation, Generated,
-    Index, RelationId, Replication, SiteId, Table, Tag, TypeKind, TypeRef, Value, derived_values,
+    CLUSTER_SETTINGS_FORMAT, Catalog, CollationRef, Collations, Column, EXACT_TYPES_FORMAT, ForeignKey, Fragmentation,
+    Generated, Index, RelationId, Replication, SiteId, Table, Tag, TypeKind, TypeRef, Value, derived_values,
 };
 use std::collections::BTreeSet;
 
@@ -139,11 +139,14 @@ pub(crate) fn newest(formats: &[(u32, bool)]) -> u32 {
 fn table_format(catalog: &Catalog, table: &Table) -> u32 {
     let allocation = catalog.allocations.get(&table.id);
     let repartitioning = &table.repartitioning;
+    let is_hashed_key = |key: &Fragmentation| matches!(key, Fragmentation::Hash(columns) if *columns == table.key);
     newest(&[
         (13, !table.column_orders.is_empty() || !table.skipped.is_empty() || table.has_shards()),
         (13, table.columns.iter().any(|column| column.widened_from.is_some() || column.is_backfilled)),
         (13, !repartitioning.copies.is_empty() || table.has_target_shards()),
         (13, table.region_column().is_some()),
+        (13, table.partition_keys().any(|key| table.hashes_bpchar(key) && !is_hashed_key(key))),
+        (13, table.foreign_keys.iter().any(ForeignKey::compares_string_with_sort_key)),
         (13, table.default_partition_members().next().is_some()),
         (13, allocation.is_some_and(|allocation| allocation.region.is_some() || !allocation.survive.is_zone())),
         (13, table.shadows.is_some() || table.numbered_like.is_some()),

@@ -15,7 +15,7 @@ use super::cascade_order::{is_order_irrelevant, vacating_order};
 use super::child_rows::{Child, ChildRows};
 use super::children::{ChildKeys, ChildQuery, ChildSearch, LostValues, max_set_rows};
 use crate::rows;
-use crate::rows::references::{self, KeyComparison};
+use crate::rows::references::KeyComparison;
 use crate::transaction::constraints::records::Violation;
 use crate::transaction::foreign_keys::ParentIndex;
 use crate::transaction::placement::{PlacedChange, fragments_by_region, fragments_of_children};
@@ -375,10 +375,9 @@ impl<'a> Cascades<'a> {
                 let Some((position, parent_position)) = positions else { continue };
                 new[position] = match (action, &parent_change.new, self.writer.mode.rules()) {
                     (ReferentialAction::Cascade, Some(parent), _) => {
-                        let from = &table.columns[parent_position].ty;
-                        let to = &child.columns[position].ty;
-                        let wrapped = comparison.wrapped_value(*number, &parent[parent_position], to);
-                        let value = references::assign(wrapped.as_ref().unwrap_or(&parent[parent_position]), from, to)?;
+                        let from = &table.columns[parent_position];
+                        let to = &child.columns[position];
+                        let value = comparison.cascade(*number, &parent[parent_position], from, to)?;
                         value.ok_or_else(|| unrepresentable_key_error(child, position, key))?
                     }
                     (ReferentialAction::SetDefault, _, Some(rules)) => rules.default_value(child, position).await?,

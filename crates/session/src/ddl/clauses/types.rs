@@ -148,9 +148,18 @@ fn object_ids(ty: &Type) -> Option<ColumnType> {
 
 /// Makes a column of object IDs store the names of the objects instead. Returns a warning if it has changed the column.
 pub(crate) fn store_names(binder: &Binder<'_>, column: &mut NewColumn) -> Result<Option<String>> {
-    let Some(declared) = column.declared.take_if(|declared| declared.ty.holds_object_ids()) else { return Ok(None) };
-    let names = if declared.ty.array { array_of(&SqlType::Text) } else { SqlType::Text };
-    column.ty = for_new_column(&names, binder.exact_types)?;
+    store_as_text(binder, column, |declared| declared.ty.holds_object_ids())
+}
+
+/// Gives a column the type `text` or `text[]` if its type satisfies a condition. Returns a warning if it has done so.
+pub(crate) fn store_as_text(
+    binder: &Binder<'_>,
+    column: &mut NewColumn,
+    condition: fn(&DeclaredType) -> bool,
+) -> Result<Option<String>> {
+    let Some(declared) = column.declared.take_if(|declared| condition(declared)) else { return Ok(None) };
+    let stored = if declared.ty.array { array_of(&SqlType::Text) } else { SqlType::Text };
+    column.ty = for_new_column(&stored, binder.exact_types)?;
     let ty = user_types::resolve(binder.catalog, declared.ty)?;
     Ok(Some(format!("column \"{}\" of type {ty} is stored as text", column.name)))
 }

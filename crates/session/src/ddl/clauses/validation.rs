@@ -160,8 +160,8 @@ fn equality(
     let value = build::qualified_column(child_alias, &own.name);
     // The referenced type decides whether trailing spaces count, but `=` alone would choose the other type here.
     let value = match (&own.ty, &referenced.ty) {
-        (SqlType::Text, SqlType::Char(_)) if !catalog.objects().needs_sort_key(own) => cast(value, "bpchar"),
-        (SqlType::Char(_), SqlType::Varchar(_)) => cast(value, "text"),
+        (SqlType::Text, _) if is_padded(referenced) && !catalog.objects().needs_sort_key(own) => cast(value, "bpchar"),
+        (_, SqlType::Varchar(_)) if is_padded(own) => cast(value, "text"),
         _ => value,
     };
     build::binary(build::qualified_column(parent_alias, &referenced.name), "=", value)
@@ -170,15 +170,16 @@ fn equality(
 /// Like [`equality`], but accepts only the rows that writes will find. They may compare stored sort keys, in which the
 /// child's trailing spaces count even if it references a `char` column.
 fn enforced_equality(catalog: &Catalog, own: &Column, referenced: &Column) -> Expr {
-    let is_char = |ty: &SqlType| match ty.base() {
-        SqlType::Array(element) => matches!(*element, SqlType::Char(_)),
-        other => matches!(other, SqlType::Char(_)),
-    };
-    if catalog.objects().needs_sort_key(own) && is_char(&referenced.ty) && !is_char(&own.ty) {
+    if catalog.objects().needs_sort_key(own) && is_padded(referenced) && !is_padded(own) && own.has_stored_equality() {
         build::binary(sort_key("parent", &referenced.name), "=", sort_key("child", &own.name))
     } else {
         equality(catalog, (own, "child"), (referenced, "parent"))
     }
+}
+
+/// Returns true if the trailing spaces in a column's strings are insignificant.
+fn is_padded(column: &Column) -> bool {
+    column.ty.is_char() || column.is_bpchar()
 }
 
 fn sort_key(alias: &str, column: &str) -> Expr {

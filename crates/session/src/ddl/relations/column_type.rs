@@ -68,6 +68,11 @@ impl TypeChange {
         Ok(change)
     }
 
+    /// Gives the column its old collation instead of the default one.
+    pub(super) fn keep_collation(&mut self) {
+        self.new.collation.clone_from(&self.old.collation);
+    }
+
     /// Returns the change that recomputes a column and keeps its type.
     pub(super) fn of_values(binder: &Binder<'_>, old: &Column, value: &Expr) -> Result<Self> {
         let ty = ColumnType::of(binder.catalog, &old.ty, old.declared)?;

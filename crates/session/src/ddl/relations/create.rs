@@ -3,7 +3,7 @@
 //! Invariant: binding produces the final definition of every column, constraint and sequence of the new table.
 //! [`atoll_model::Catalog::apply`] adds only IDs and fragments.
 
-use super::{alter_constraint, object_names, topic, view};
+use super::{alter_constraint, bpchar_keys, object_names, topic, view};
 use crate::ddl::clauses::{not_null, only, options, types, validation};
 use crate::ddl::steps::CatalogPreview;
 use crate::ddl::table_parts::{
@@ -29,10 +29,7 @@ pub(crate) fn create_table(
     let mut conversions = BoundDdl::empty("CREATE TABLE");
     let mut bound = define(binder, create, columns, &mut conversions)?;
     bound.steps.splice(..0, conversions.steps);
-    // The caller warns of the columns of a query.
-    if create.query.is_none() {
-        bound.notices.extend(conversions.notices);
-    }
+    bound.notices.extend(conversions.notices);
     if let Some(method) = create.access_method.as_deref().filter(|method| *method != "heap") {
         bound.warning("01000", format!("table access method \"{method}\" has no effect"));
     }
@@ -93,6 +90,7 @@ fn define(
         None => add_columns(binder, &mut table, create)?,
     }
     store_object_names(binder, &mut table, create, &options, conversions)?;
+    bpchar_keys::convert_new(binder, &mut table, create.partition_by.as_ref(), &options, conversions)?;
     if table.numbered_like.is_none() && create.kind == ObjectKind::Table && create.partition_by.is_none() {
         table.numbered_like = like::likely_parent(binder, &table);
     }
@@ -120,8 +118,9 @@ fn define(
     if let Some(broker) = broker {
         return Ok(topic::create_broker_topic(table, broker, retention));
     }
-    let key =
-        create.partition_by.as_ref().map(|key| partition_key::resolve_new(binder, &mut table, key)).transpose()?;
+    let has_options = create.kind == ObjectKind::Topic || !create.options.is_empty();
+    let key = create.partition_by.as_ref().map(|key| partition_key::resolve_new(binder, &mut table, key, has_options));
+    let key = key.transpose()?;
     placement::apply_placement(&mut table, key.as_ref(), &options, binder.catalog)?;
     if adopted.is_none() {
         placement::apply_default_region(binder, &mut table);
@@ -315,7 +314,10 @@ fn store_object_names(
         if (is_restricted || parents.iter().any(|(_, parent)| parent.ty == SqlType::Text))
             && let Some(message) = types::store_names(binder, column)?
         {
-            conversions.warning("01000", message);
+            // The caller warns of the columns of a query.
+            if create.query.is_none() {
+                conversions.warning("01000", message);
+            }
             converted.extend(parents.into_iter().filter(|_| is_restricted));
         }
     }

@@ -2,7 +2,7 @@
 //!
 //! Invariant: the request has only what the statement says. The catalog derives the rest from the current layout.
 
-use super::object_names;
+use super::{bpchar_keys, object_names};
 use crate::ddl::admin::dependents;
 use crate::ddl::clauses::options::{self, invalid};
 use crate::ddl::clauses::validation;
@@ -54,7 +54,7 @@ fn is_internal(table: &Table) -> bool {
     table.name.starts_with(SYSTEM_SCHEMA) && table.name.as_str() != BLOBS_TABLE
 }
 
-/// Binds the conversion of what the new layout cannot hold: columns of object IDs, and the hidden columns of indexes.
+/// Binds the conversion of what the new layout cannot hold: some types of columns, and the hidden columns of indexes.
 pub(crate) fn convert_storage(binder: &Binder<'_>, change: &ChangeLayout) -> Result<BoundDdl> {
     let table = owned_table(binder, change.kind, &change.table)?;
     let mut bound = BoundDdl::empty("ALTER TABLE");
@@ -70,6 +70,11 @@ pub(crate) fn convert_storage(binder: &Binder<'_>, change: &ChangeLayout) -> Res
         let columns = column::visible(&table).filter(|own| is_leaderless || key.contains(&own.name));
         object_names::convert(binder, columns.map(|own| (&*table, own)).collect(), &mut bound)?;
     }
+    let mut placing = options::pairs(&change.options);
+    placing.retain(|(name, _)| matches!(name.as_str(), "colocate_with" | "colocate_on" | "region_column"));
+    // The binding of the request reports invalid options.
+    let placing = options::parse_table_options(binder.catalog, Scope::Table, &placing, None).unwrap_or_default();
+    bpchar_keys::convert_existing(binder, &table.name, key, &placing, &mut bound)?;
     // Converting a column can create the table's indexes again, so they come last.
     if is_leaderless {
         let mut preview = CatalogPreview::new(binder, &BoundDdl::empty(bound.tag));

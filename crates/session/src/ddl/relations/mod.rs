@@ -5,6 +5,7 @@ pub(super) mod alter;
 mod alter_column;
 mod alter_constraint;
 mod alter_options;
+mod bpchar_keys;
 mod carry_over;
 mod column_type;
 mod copied_members;

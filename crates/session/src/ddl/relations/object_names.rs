@@ -76,14 +76,7 @@ pub(super) fn convert(binder: &Binder<'_>, columns: Vec<TableColumn<'_>>, bound:
     }
     for Conversion { table, columns, .. } in connected.values() {
         let (binder, table) = preview.table_after(bound, &table.name)?;
-        let mut changes = vec![];
-        for own in column::visible(table).filter(|own| columns.contains(&own.id)) {
-            let is_array = own.declared.is_some_and(|declared| declared.ty.array);
-            let names = parse_type(if is_array { "pg_catalog.text[]" } else { "pg_catalog.text" })?;
-            changes.push(TypeChange::bind(&binder, table, &own.name, &names, None, None)?);
-            bound.warning("01000", format!("column \"{}\" of \"{}\" is now stored as text", own.name, table.name));
-        }
-        column_type::apply(&binder, table, &changes, bound)?;
+        change_to_text(&binder, table, columns, bound)?;
     }
     for Conversion { table, keys, .. } in connected.values() {
         copy_members(&preview.after(bound)?, table, |name| keys.contains(name), &table.name, None, bound)?;
@@ -94,6 +87,25 @@ pub(super) fn convert(binder: &Binder<'_>, columns: Vec<TableColumn<'_>>, bound:
         }
     }
     Ok(())
+}
+
+/// Appends the steps that change the type of columns to `text` or `text[]`, and a warning for each.
+pub(super) fn change_to_text(
+    binder: &Binder<'_>,
+    table: &Table,
+    columns: &BTreeSet<ColumnId>,
+    bound: &mut BoundDdl,
+) -> Result<()> {
+    let mut changes = vec![];
+    for own in column::visible(table).filter(|own| columns.contains(&own.id)) {
+        let is_array = own.declared.is_some_and(|declared| declared.ty.array);
+        let ty = parse_type(if is_array { "pg_catalog.text[]" } else { "pg_catalog.text" })?;
+        let mut change = TypeChange::bind(binder, table, &own.name, &ty, None, None)?;
+        change.keep_collation();
+        changes.push(change);
+        bound.warning("01000", format!("column \"{}\" of \"{}\" is now stored as text", own.name, table.name));
+    }
+    column_type::apply(binder, table, &changes, bound)
 }
 
 /// The columns of a table that change, and its foreign keys on them.

@@ -6,7 +6,9 @@ use super::sequence;
 use crate::ddl::Binder;
 use crate::ddl::clauses::{collation, expression, leaderless, types};
 use crate::ddl::names::{duplicate_column, undefined_column};
-use atoll_model::{Column, Error, ErrorKind, NewColumn, ROW_ID_COLUMN, RelationName, Result, SqlType, Table};
+use atoll_model::{
+    Column, DeclaredType, Error, ErrorKind, NewColumn, ROW_ID_COLUMN, RelationName, Result, SqlType, Table,
+};
 use atoll_query::user_types::ColumnType;
 use atoll_sql::algebra::OutputColumn;
 use atoll_sql::syntax::tree::{ColumnDefinition, ConstraintKind, Identity, Name};
@@ -31,7 +33,12 @@ pub(crate) fn columns_from_query(
             Error::unsupported(format!("cannot store column \"{name}\" of type {} in a table", column.ty))
         })?;
         let collation = column.collation.as_ref().map(|collation| collation.reference.clone());
-        append(&mut columns, NewColumn { collation, ..ty.column(name) })?;
+        let mut new = NewColumn { collation, ..ty.column(name) };
+        // An earlier release stores such a result as text, and accepts no `bpchar` column in most keys.
+        if !binder.is_upgraded {
+            types::store_as_text(binder, &mut new, DeclaredType::holds_bpchar)?;
+        }
+        append(&mut columns, new)?;
     }
     Ok(columns)
 }

@@ -1,6 +1,7 @@
 //! Binds the expressions and collations in PARTITION BY.
 //!
 //! Invariant: each expression becomes a hidden generated column, so the layers below see only keys that are columns.
+//! So does a `bpchar` column, whose trailing spaces must not decide the partition.
 
 use super::{placement, rebuild};
 use crate::ddl::clauses::{collation, generated, types};
@@ -25,11 +26,19 @@ pub(super) fn resolve(
     added: &mut Vec<NewColumn>,
 ) -> Result<PartitionBy> {
     let mut clause = clause.clone();
-    for key in clause.keys.iter_mut().filter(|key| !matches!(key.expr.kind, ExprKind::Column(_))) {
+    for key in clause.keys.iter_mut().filter(|key| needs_hidden_column(table, &key.expr)) {
         key.expr = build::column(&find_or_add(table, define(binder, table, &key.expr)?, added));
     }
     check_order(table, added, &clause)?;
     Ok(clause)
+}
+
+fn needs_hidden_column(table: &Table, key: &Expr) -> bool {
+    let ExprKind::Column(names) = &key.kind else { return true };
+    let is_named = |column: &Column| matches!(&names[..], [name] if name.as_str() == column.name);
+    // An expression cannot have a collation or read a generated column.
+    let is_plain = |column: &Column| column.collation.is_none() && column.expression.is_none();
+    table.columns.iter().any(|column| is_named(column) && column.is_bpchar() && is_plain(column))
 }
 
 /// Rejects ranges of `inet`, whose bounds would be compared as text. The catalog accepts them, because earlier releases
@@ -49,8 +58,20 @@ pub(crate) fn check_order(table: &Table, added: &[NewColumn], clause: &Partition
     Ok(())
 }
 
-/// Like [`resolve`], for a table that is being created.
-pub(crate) fn resolve_new(binder: &Binder<'_>, new: &mut NewTable, clause: &PartitionBy) -> Result<PartitionBy> {
+/// Like [`resolve`], for a table that is being created. With options, PARTITION BY HASH only distributes it.
+pub(crate) fn resolve_new(
+    binder: &Binder<'_>,
+    new: &mut NewTable,
+    clause: &PartitionBy,
+    has_options: bool,
+) -> Result<PartitionBy> {
+    // Equal values need not share a shard, nor a partition if they are unique. Other tables can then be co-located.
+    if clause.strategy == PartitionStrategy::Hash
+        && let Ok(names) = placement::partition_columns(clause)
+        && (has_options || new.primary_key.as_ref().is_some_and(|(_, key)| *key == names))
+    {
+        return Ok(clause.clone());
+    }
     let columns = new.columns.iter().zip(1..).map(|(column, id)| generated::draft_column(column, id));
     let table = Table::new(RelationId(binder.catalog.next_id()), new.name.clone(), columns.collect());
     resolve(binder, &table, clause, &mut new.columns)

@@ -331,7 +331,7 @@ fn subpartition_key(catalog: &Catalog, table: &Table, key: &NewFragmentation) ->
 }
 
 /// Returns the parent column that the child's `column` refers to, and whether the value alone determines the fragment.
-pub(crate) fn referenced_parent_column(parent: &Table, column: &str) -> Option<(ColumnId, bool)> {
+pub fn referenced_parent_column(parent: &Table, column: &str) -> Option<(ColumnId, bool)> {
     let fragmentation_column = match &parent.fragmentation {
         Fragmentation::List(c) | Fragmentation::Derived { column: c, direct: true, .. } => Some(*c),
         Fragmentation::Range(cs) | Fragmentation::Hash(cs) if cs.len() == 1 => cs.first().copied(),

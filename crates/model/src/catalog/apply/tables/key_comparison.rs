@@ -2,9 +2,11 @@
 //! that indexes keep in hidden columns.
 //!
 //! Invariant: after each command, such a key names the hidden columns of a unique index of its parent, and of indexes
-//! of its own table.
+//! of its own table. If it pairs `bpchar` with a plain string, only the `bpchar` column has a sort key.
 
-use crate::{Catalog, ColumnId, Error, ForeignKey, HiddenValue, Index, IndexKey, KeyEncoding, Result, Table, Tag};
+use crate::{
+    Catalog, Column, ColumnId, Error, ForeignKey, HiddenValue, Index, IndexKey, KeyEncoding, Result, Table, Tag,
+};
 use std::sync::Arc;
 
 impl Index {
@@ -54,15 +56,23 @@ fn compared_columns(
         }
         let name = parent.keys_on(&key.parent_columns).next();
         let unique = parent.indexes.iter().find(|index| Some(&index.name) == name);
-        let keys = child.indexes.iter().find_map(|index| index.sort_key_of(own.id));
-        let keys = keys.zip(unique.and_then(|index| index.sort_key_of(other.id)));
+        let own_key = child.indexes.iter().find_map(|index| index.sort_key_of(own.id));
+        let other_key = unique.and_then(|index| index.sort_key_of(other.id));
+        let is_bytewise = |column: &Column| catalog.collations.is_deterministic(column.collation.as_ref());
+        let are_bytewise = is_bytewise(own) && is_bytewise(other);
+        let keys = if are_bytewise && own.is_bpchar() && other.is_plain_string() {
+            own_key.zip(Some(other.id))
+        } else if are_bytewise && own.is_plain_string() && other.is_bpchar() {
+            Some(own.id).zip(other_key)
+        } else {
+            own_key.zip(other_key).filter(|_| own.collation == other.collation)
+        };
         let [columns, parent_columns] =
             compared.get_or_insert_with(|| [key.columns.clone(), key.parent_columns.clone()]);
-        (columns[number], parent_columns[number]) =
-            keys.filter(|_| own.collation == other.collation).ok_or_else(|| {
-                Error::unsupported(format!("foreign key \"{}\" cannot compare column \"{}\"", key.name, own.name))
-                    .detail("Both columns need the same type and collation, and an index.")
-            })?;
+        (columns[number], parent_columns[number]) = keys.ok_or_else(|| {
+            Error::unsupported(format!("foreign key \"{}\" cannot compare column \"{}\"", key.name, own.name))
+                .detail("Both columns need the same type and collation, and an index.")
+        })?;
     }
     Ok(compared)
 }

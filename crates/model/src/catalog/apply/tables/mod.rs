@@ -23,7 +23,7 @@ mod shadows;
 pub(super) mod transfer;
 mod widening;
 
-pub use fragments::check_bounds;
+pub use fragments::{check_bounds, referenced_parent_column};
 pub use leaderless::check_mergeable;
 pub use rebuild::check_can_rebuild;
 pub use regions::partition_locality;

@@ -6,7 +6,7 @@ use std::cmp::Ordering;
 use std::ops::Bound;
 
 use crate::fragmentation::{Domain, FragmentBounds, Fragmentation, RangeBound, RowPlacement};
-use crate::{ColumnId, Fragments, Table, Value};
+use crate::{Column, ColumnId, Fragments, Table, Value};
 
 impl Table {
     /// Determines the fragment of a row.
@@ -25,6 +25,27 @@ impl Table {
     /// Returns true for the layout of a default table that has not spread.
     fn is_one_hash_fragment(&self) -> bool {
         matches!(self.fragments.as_slice(), [only] if matches!(only.bounds, FragmentBounds::Hash { modulus: 1, .. }))
+    }
+
+    /// Returns true if `key` hashes `bpchar` values, and no other type whose equal values can be stored differently.
+    /// Their trailing spaces affect the hash, which is harmless because no query compares the stored values.
+    pub(crate) fn hashes_bpchar(&self, key: &Fragmentation) -> bool {
+        let is_hashed = match key {
+            Fragmentation::Hash(_) => true,
+            Fragmentation::Derived { direct: true, .. } => self.has_only_hash_bounds(),
+            _ => false,
+        };
+        let columns = || self.key_positions_of(key).into_iter().map(|position| &self.columns[position]);
+        is_hashed
+            && columns().any(Column::holds_bpchar)
+            && columns().all(|column| column.holds_bpchar() || column.has_stored_equality())
+    }
+
+    /// Returns true if no fragment has the bounds of a list or a range.
+    pub(crate) fn has_only_hash_bounds(&self) -> bool {
+        self.fragments.iter().map(|fragment| &fragment.bounds).all(|bounds| {
+            matches!(bounds, FragmentBounds::All | FragmentBounds::Hash { .. }) || bounds.salted_key().is_some()
+        })
     }
 
     /// Returns the column that names the region of each row.

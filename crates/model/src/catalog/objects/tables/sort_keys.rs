@@ -30,6 +30,14 @@ impl Index {
 }
 
 impl ForeignKey {
+    /// Returns true if the key compares a visible column with the sort key of a `bpchar` column.
+    pub(crate) fn compares_string_with_sort_key(&self) -> bool {
+        let Some([own, referenced]) = &self.options.compared else { return false };
+        let are_own_visible = own.iter().map(|column| self.columns.contains(column));
+        let are_referenced_visible = referenced.iter().map(|column| self.parent_columns.contains(column));
+        are_own_visible.ne(are_referenced_visible)
+    }
+
     /// Checks that the key compares no sort keys of another version.
     ///
     /// # Errors

@@ -164,6 +164,21 @@ impl Column {
         self.declared.is_some_and(|declared| declared.ty.holds_object_ids())
     }
 
+    /// Returns true if the column's type [holds `bpchar` values](DeclaredType::holds_bpchar).
+    pub fn holds_bpchar(&self) -> bool {
+        self.declared.is_some_and(|declared| declared.holds_bpchar())
+    }
+
+    /// Like [`Column::holds_bpchar`], but false for an array.
+    pub fn is_bpchar(&self) -> bool {
+        self.declared.is_some_and(|declared| declared.holds_bpchar() && !declared.ty.array)
+    }
+
+    /// Returns true for a column of type `text`, `varchar` or `char(n)`, or of a domain over one of them.
+    pub(crate) fn is_plain_string(&self) -> bool {
+        matches!(self.ty, SqlType::Text | SqlType::Varchar(_) | SqlType::Char(_)) && self.has_stored_order()
+    }
+
     /// Returns `text` or `text[]`, whichever can hold the names for the column's object IDs.
     pub fn type_of_names(&self) -> SqlType {
         use SqlType::{Exact, Text};

@@ -86,6 +86,14 @@ fn derive(
     {
         return Err(type_mismatch(child, column, parent));
     }
+    // Bounds and the lookup of a parent row compare stored values, in which trailing spaces count.
+    let holds_bpchar = |table: &Table, id| table.columns.iter().any(|own| own.id == id && own.holds_bpchar());
+    let is_only_hashed = direct && parent.has_only_hash_bounds();
+    if !is_only_hashed && (holds_bpchar(child, column) || holds_bpchar(parent, parent_column)) {
+        let message =
+            format!("table \"{}\" cannot be co-located by a column of type bpchar in this layout", child.name);
+        return Err(Error::unsupported(message).hint("Change the type of the column to text."));
+    }
     if !direct && !keeps_bounds {
         check_references(child, parent, column, parent_column)?;
     }
