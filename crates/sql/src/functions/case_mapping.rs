@@ -1,6 +1,9 @@
 //! `upper`, `lower` and `initcap` under an ICU collation or `pg_unicode_fast`.
 //!
-//! Invariant: they use Unicode's full case mapping, which can change the number of characters.
+//! They use Unicode's full case mapping, which can change the number of characters.
+//!
+//! Invariant: no result changes between releases, because sites [derive](atoll_model::derived_values) index keys again
+//! to remove their entries. Test: `case_mappings_do_not_change`.
 
 use super::string::ctype::{Class, Locale};
 use crate::types::Collation;
@@ -90,4 +93,29 @@ fn words(mut text: &str) -> impl Iterator<Item = &str> {
         text = rest;
         Some(word)
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Never update the results. Other rules need another function, which the existing indexes do not call.
+    #[test]
+    fn case_mappings_do_not_change() -> Result<()> {
+        // `initcap` finds words by the library's combining marks. Copy those to `unicode` before this changes.
+        assert_eq!(unicode_normalization::UNICODE_VERSION, (18, 0, 0));
+        for (function, locale, text, expected) in [
+            ("lower", "en", "İZMIR ΟΔΟΣ", "i\u{307}zmir οδος"),
+            ("lower", "tr-TR", "İZMIR", "izmır"),
+            ("lower", "lt", "\u{cc}I", "\u{ec}i"),
+            ("upper", "de", "maße iı", "MASSE II"),
+            ("upper", "az", "izmır", "İZMIR"),
+            ("upper", "el", "\u{3ac}", "\u{386}"),
+            ("initcap", "nl", "ijs o'neil ǆ_x", "IJs O'neil ǅ_x"),
+            ("initcap", Collation::UNICODE_FAST, "ijs o'neil", "Ijs O'Neil"),
+        ] {
+            assert_eq!(change_case(text, locale, function)?, expected, "{function} in {locale}");
+        }
+        Ok(())
+    }
 }
