@@ -16,7 +16,7 @@ pub use crate::system::definitions::is_embedded;
 pub use computed::has_other_sort_keys;
 pub(crate) use computed::is_searchable;
 pub(crate) use detached::bind_index;
-pub use detached::is_derivable;
+pub use detached::derivable_form;
 pub(crate) use indexes::has_stored_order;
 pub use rules::applicable_policies;
 pub(crate) use rules::{transition_table, triggers_read_version};

@@ -82,20 +82,21 @@ impl Target {
                 return Ok(());
             }
             let may_sort = !is_ready && cx.shared.cluster.maintenance().all_nodes_run(Release::V0_6);
-            let change = if may_sort {
-                TableChange::MaintainIndex { index: index.id, is_derivable: is_derivable(&cx, &table, &index)? }
-            } else {
-                TableChange::AdvanceIndex(index.id)
-            };
+            let change =
+                if may_sort { maintain_index(&cx, &table, &index)? } else { TableChange::AdvanceIndex(index.id) };
             cx.txn.apply(CatalogCommand::AlterTable { table: table.name.clone(), change }).await
         };
         phase::run(cx, advance).await
     }
 }
 
-fn is_derivable(cx: &StatementContext, table: &Table, index: &Index) -> Result<bool> {
+/// Returns the change that makes writers maintain an index, and tells sites how to derive its hidden values.
+fn maintain_index(cx: &StatementContext, table: &Table, index: &Index) -> Result<TableChange> {
     let bound = cx.definitions().relation(&table.name)?;
-    Ok(bound.is_some_and(|bound| schema::is_derivable(table, index, &bound.computed, &schema::DEFINITION_SETTINGS)))
+    let form = bound.and_then(|own| schema::derivable_form(table, index, &own.computed, &schema::DEFINITION_SETTINGS));
+    let is_derivable = form.is_some();
+    let case_locale = form.and_then(|form| form.case_locale);
+    Ok(TableChange::MaintainIndex { index: index.id, is_derivable, case_locale })
 }
 
 /// Returns the changes that turn a hidden index, which has all its rows, into `index`.

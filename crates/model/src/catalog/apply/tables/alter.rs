@@ -85,8 +85,8 @@ pub(crate) fn alter_table(catalog: &mut Catalog, name: &RelationName, change: &T
         TableChange::PromoteIndex(name) => {
             table.indexes.iter_mut().filter(|i| i.name == *name).for_each(|i| i.constraint = true);
         }
-        TableChange::MaintainIndex { index, is_derivable } => {
-            indexes::maintain_index(catalog, &mut table, *index, *is_derivable)?;
+        TableChange::MaintainIndex { index, is_derivable, case_locale } => {
+            indexes::maintain_index(catalog, &mut table, *index, *is_derivable, case_locale.as_deref())?;
         }
         TableChange::AdvanceIndex(index) => indexes::advance_index(catalog, &mut table, *index)?,
         TableChange::Preparation(step) => super::preparation::apply(&mut catalog.names, &mut table, step)?,

@@ -64,7 +64,13 @@ pub(super) fn add_index(names: &mut RelationNames, table: &mut Table, new: &NewI
 
 /// Ends the first phase of a concurrent build. An index gets a number for its removals if embedded sites can compute
 /// all its entries from the stored rows. So do its collated orders.
-pub(super) fn maintain_index(catalog: &Catalog, table: &mut Table, id: IndexId, is_derivable: bool) -> Result<()> {
+pub(super) fn maintain_index(
+    catalog: &Catalog,
+    table: &mut Table,
+    id: IndexId,
+    is_derivable: bool,
+    case_locale: Option<&str>,
+) -> Result<()> {
     let Some(index) = table.index(id).filter(|index| !index.is_ready()) else { return Ok(()) };
     let has_entries = index.is_btree() || index.collated.is_some();
     let relatives = Relatives::of(catalog, table);
@@ -77,7 +83,7 @@ pub(super) fn maintain_index(catalog: &Catalog, table: &mut Table, id: IndexId, 
         return advance_index(catalog, table, id);
     }
     if derives_values {
-        mark_all_rows(table, id, &relatives)?;
+        mark_all_rows(table, id, case_locale, &relatives)?;
     }
     relatives.skip_indexes(table);
     for index in table.indexes.iter_mut().filter(|own| own.id == id || own.is_order_of(Some(id))) {
@@ -97,9 +103,10 @@ fn can_mark_rows(table: &Table, index: &Index) -> bool {
 
 /// Gives all rows [markers](derived_values::marker) for the hidden values of an index. That takes new columns, because
 /// the rows that were updated since the index was declared may have stored NULL in the present ones.
-fn mark_all_rows(table: &mut Table, id: IndexId, relatives: &Relatives) -> Result<()> {
+fn mark_all_rows(table: &mut Table, id: IndexId, case_locale: Option<&str>, relatives: &Relatives) -> Result<()> {
     let position = table.indexes.iter().position(|index| index.id == id).ok_or_else(dropped_index_error)?;
     let mut index = table.indexes[position].clone();
+    index.case_locale = case_locale.map(str::to_owned);
     for (old, content) in std::mem::take(&mut index.hidden) {
         table.columns.retain(|column| column.id != old);
         relatives.skip_columns(table);

@@ -70,6 +70,8 @@ impl Relatives {
         let mut numbers = vec![];
         if let Some(equal) = self.0.iter().flat_map(|other| &other.indexes).filter(is_equal).max_by_key(|own| own.id) {
             index.id = equal.id;
+            // Rows can change their table without being copied only if the indexes of both are equal.
+            index.case_locale.clone_from(&equal.case_locale);
             numbers.extend(equal.hidden.iter().map(|(id, _)| *id));
             table.skip_indexes_before(equal.id.0 + 1);
             table.skipped.indexes.remove(&equal.id);

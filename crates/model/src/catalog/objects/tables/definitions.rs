@@ -432,6 +432,8 @@ pub enum TableChange {
         index: crate::IndexId,
         /// True if sites can [derive](crate::derived_values) its hidden values.
         is_derivable: bool,
+        /// The [locale](crate::Index::case_locale) that they need for that.
+        case_locale: Option<String>,
     },
     /// Replaces the entry table of a global index with an empty one. `None` stands for the primary key.
     RebuildGlobalIndex(Option<crate::IndexId>),

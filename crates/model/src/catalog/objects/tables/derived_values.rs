@@ -10,7 +10,8 @@
 //! - The marker of terms is valid in any row, because it stands for the terms that a writer would store. Copies of rows
 //!   therefore need not know about it.
 //! - Every release derives the same values, or it would leave entries behind. Trigrams, `citext` and `lower` therefore
-//!   use [fixed tables](crate::unicode), and no value depends on a collation. Test: `stored_terms_do_not_change`.
+//!   use [fixed tables](crate::unicode) in every locale, and no value depends on the sort keys of ICU.
+//!   Tests: `stored_terms_do_not_change`, `case_mappings_do_not_change`.
 
 use crate::{Column, Error, ErrorKind, HiddenValue, Index, Result, Table, Value};
 use std::sync::Arc;

@@ -255,6 +255,10 @@ pub struct Index {
     /// The [`SORT_KEY_VERSION`] with which the hidden columns are computed. It matters only if they use a collation.
     #[serde(default = "first_version", skip_serializing_if = "is_first_version")]
     pub sort_key_version: u32,
+    /// The locale by which sites map the case of strings without COLLATE, when they [derive](crate::derived_values) the
+    /// hidden values. It is set together with the markers. `None` maps case like `C.UTF-8`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub case_locale: Option<String>,
 }
 
 /// Returns the version of the sort keys in an index whose stored definition has none.
@@ -283,6 +287,7 @@ impl Index {
             covering,
             collated,
             sort_key_version: SORT_KEY_VERSION,
+            case_locale: None,
         }
     }
 }

@@ -244,6 +244,65 @@ fn derived_keys_are_unique_and_are_restored_from_earlier_rows() {
     }
 }
 
+/// A database, its options, the collation of a column, and that column's lowercase form of `IΣ`.
+const CASE_MAPPINGS: [(&str, &str, &str, &str); 4] = [
+    ("english", "LOCALE 'en_US.UTF-8'", "", "iσ"),
+    ("turkish", "LOCALE 'tr_TR.UTF-8'", "", "ıς"),
+    ("german", "LOCALE 'C' LOCALE_PROVIDER icu ICU_LOCALE 'de'", "", "iς"),
+    ("bytewise", "", "COLLATE dotless", "ıς"),
+];
+
+/// Checks the indexes on `lower(s)`, which must be the row's ID followed by `lowered`.
+fn check_case_mapping(client: &mut Client, lowered: &str) {
+    assert_eq!(verify_findings(client, "VERIFY TABLE t"), Vec::<String>::new());
+    assert_eq!(expect_sql_error(client, &format!("INSERT INTO t VALUES (0, NULL, '7{lowered}')")).0, "23505");
+    run(client, "SET enable_seqscan = off");
+    for condition in ["lower(s) = '7#'", "string_to_array(lower(s), ' ') @> '{7#}'"] {
+        let query = format!("SELECT id FROM t WHERE {}", condition.replace('#', lowered));
+        assert_eq!(rows(client, &query), ["7"], "{query}");
+    }
+}
+
+#[test]
+fn derived_keys_follow_the_case_mapping_of_a_locale() -> io::Result<()> {
+    let open = |atoll: &Atoll, database: &str| {
+        Client::connect(atoll.address(), atoll.user(), database).expect("the database should exist")
+    };
+    let updates = |atoll: &Atoll| atoll.metric(r#"database_writes_total{site="main",operation="update"}"#);
+    let mut atoll = Atoll::start();
+    for (database, options, collation, _) in CASE_MAPPINGS {
+        run(&mut connect(&atoll), &format!("CREATE DATABASE {database} TEMPLATE template0 {options}"));
+        let mut client = open(&atoll, database);
+        run(&mut client, "CREATE COLLATION dotless (provider = icu, locale = 'tr')");
+        run(&mut client, &format!("CREATE TABLE t (id int PRIMARY KEY, n int, s text {collation})"));
+        run(&mut client, "INSERT INTO t SELECT g, 0, g || 'IΣ' FROM generate_series(1, 100) g");
+
+        let before = updates(&atoll);
+        run(&mut client, "CREATE UNIQUE INDEX CONCURRENTLY ON t (lower(s))");
+        run(&mut client, "CREATE INDEX CONCURRENTLY ON t (initcap(s), upper(s)) WHERE s ILIKE '%1i%'");
+        assert_eq!(updates(&atoll), before, "{database}");
+        run(&mut client, "CREATE INDEX CONCURRENTLY ON t USING gin (string_to_array(lower(s), ' '))");
+    }
+
+    atoll.kill();
+    atoll.restart()?;
+    for (database, _, _, lowered) in CASE_MAPPINGS {
+        let mut client = open(&atoll, database);
+        run(&mut client, "UPDATE t SET n = 1 WHERE id > 80; UPDATE t SET s = 'I' || s WHERE id BETWEEN 20 AND 30");
+        // The key of a deleted row is free again.
+        run(&mut client, "DELETE FROM t WHERE id BETWEEN 10 AND 15");
+        run(&mut client, "INSERT INTO t VALUES (11, 0, '11IΣ')");
+        check_case_mapping(&mut client, lowered);
+
+        // A rewrite declares the indexes again, so they have no locale for a marker that it copies.
+        run(&mut client, "ALTER TABLE t ALTER n TYPE text");
+        check_case_mapping(&mut client, lowered);
+        run(&mut client, "ALTER TABLE t ALTER s TYPE text COLLATE \"en-x-icu\"");
+        check_case_mapping(&mut client, "iς");
+    }
+    Ok(())
+}
+
 #[test]
 fn expression_fails_for_a_row_that_moves_during_the_build() {
     const CREATE: &str = "CREATE INDEX CONCURRENTLY i ON t (id, (100 / (2 - p)), md5(repeat(id::text, 2000)))";
