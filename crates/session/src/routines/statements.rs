@@ -133,7 +133,7 @@ async fn run_audited(frame: &mut Frame<'_>, source: &Source<'_>, max_rows: Optio
         let can_restart = || frame.is_volatile && frame.cx.txn.options().isolation == Isolation::ReadCommitted;
         match result {
             Ok(NestedResult { count, mut rows }) => {
-                let tracker = frame.run.nesting.trackers.track(&plan, &mut rows, &frame.run)?;
+                let tracker = frame.run.track_rows(&plan, &mut rows)?;
                 return Ok(Output { columns: cached.columns.clone(), rows, count, procedure: None, tracker });
             }
             Err(error) if error.is_before_any_effect() && attempts < MAX_ATTEMPTS && can_restart() => attempts += 1,

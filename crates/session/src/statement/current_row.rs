@@ -24,7 +24,8 @@ pub(crate) fn address(
 ) -> Result<Datum> {
     let invalid = |problem: &str| Error::with_sqlstate("24000", format!("cursor \"{cursor}\" is not {problem}"));
     let CurrentRow { tracker, index } = row.ok_or_else(|| invalid("positioned on a row"))?;
-    tracker.zip(table).and_then(|(tracker, table)| tracker.address(index, table)).ok_or_else(|| {
+    let address = tracker.zip(table).map_or(Ok(None), |(tracker, table)| tracker.address(index, table))?;
+    address.ok_or_else(|| {
         invalid(&format!("a simply updatable scan of table \"{table_name}\""))
             .hint("Lock exactly one reference to the table with FOR UPDATE.")
     })

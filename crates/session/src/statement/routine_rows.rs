@@ -75,14 +75,16 @@ impl RoutineRows {
     }
 
     /// Numbers the rows up to `position`. Returns it, or the position after the last row if there are fewer.
-    fn reach(&mut self, position: usize) -> usize {
+    fn reach(&mut self, position: usize) -> Result<usize> {
         while self.last_number() < position && self.reached < self.rows.len() {
-            if self.tracker.as_ref().is_some_and(|tracker| tracker.skips(self.reached)) {
+            if let Some(tracker) = &self.tracker
+                && tracker.skips(self.reached)?
+            {
                 self.skipped.push(self.last_number());
             }
             self.reached += 1;
         }
-        position.min(self.last_number() + 1)
+        Ok(position.min(self.last_number() + 1))
     }
 
     /// Moves the cursor, and returns the rows that FETCH yields.
@@ -117,9 +119,9 @@ impl RoutineRows {
             Forward(offset) | Relative(offset) => start.saturating_add_signed(offset as isize),
             Backward(offset) => start.saturating_add_signed(-(offset as isize)),
             Absolute(row @ 0..) => row.unsigned_abs() as usize,
-            Absolute(offset) => self.reach(usize::MAX).saturating_add_signed(offset as isize),
+            Absolute(offset) => self.reach(usize::MAX)?.saturating_add_signed(offset as isize),
         };
-        let target = self.reach(requested);
+        let target = self.reach(requested)?;
         if self.no_scroll && (target < start || matches!(direction, Absolute(..0))) {
             return Err(Error::new(ErrorKind::NotInPrerequisiteState, "cursor can only scan forward")
                 .hint("Declare it with SCROLL option to enable backward scan."));

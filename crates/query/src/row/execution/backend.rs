@@ -22,6 +22,7 @@ use crate::row::scalar::InlinedCalls;
 use crate::row::scan::{self, Reading, TableScan};
 use crate::row::state::context::RunContext;
 use crate::row::state::nesting::WaitingStatement;
+use crate::row::state::open_scans::EagerScan;
 use crate::row::tables::lock_options::lock_options;
 use crate::schema::Source;
 use crate::system::functions::{self, CallContext};
@@ -243,7 +244,7 @@ impl<'a> TransactionBackend<'a> {
     fn reading(&self) -> Reading {
         let plan = self.plan;
         if self.is_cursor {
-            return if plan.reads_before_locking() { Reading::Eager } else { Reading::Lazy };
+            return Reading::Lazy;
         }
         // Such a plan has one scan, including those of its subqueries and policies, and neither a join nor a WITH.
         let is_alone = plan.planning.choices == Choices::Key
@@ -394,7 +395,11 @@ impl Backend for TransactionBackend<'_> {
         }
         let scan = TableScan::start(cx, table, &request, self.reading());
         self.fragments_read += scan.fragments;
-        Ok(self.registered(block_range::checked(Box::new(scan), plan, cx, table, &request.restrictions), false))
+        let mut rows = block_range::checked(Box::new(scan), plan, cx, table, &request.restrictions);
+        if self.is_cursor && plan.reads_before_locking() {
+            rows = Box::new(EagerScan::new(rows, self.cx.spill_space()));
+        }
+        Ok(self.registered(rows, false))
     }
 
     async fn lock(&mut self, table: &algebra::Table, id: &RowId, request: LockRequest) -> Result<Locked> {

@@ -8,14 +8,14 @@ use super::lock_filter::LockFilter;
 use super::progress::{QueryProgress, count_stream};
 use crate::row::authorized::AuthorizedPlan;
 use crate::row::bound::program::Program;
-use crate::row::buffers::usage::Usage;
 use crate::row::output::{self, Chunk, ChunkSink, Chunks};
 use crate::row::routing::route::{self, Purpose};
 use crate::row::state::context::RunContext;
 use crate::row::state::environment::StatementEnvironment;
 use crate::row::{RowPlan, RowTracker};
-use atoll_model::{Result, Row, Value};
+use atoll_model::{Error, Result, Row, Value};
 use atoll_ports::session::BatchStream;
+use atoll_ports::spool::{Rows, SpillSpace, Spool};
 use atoll_sql::eval;
 use atoll_sql::types::Datum;
 use futures::{FutureExt, StreamExt, stream};
@@ -34,10 +34,37 @@ struct State {
     unread: Chunks,
     has_started: bool,
     /// What the query has produced before it was fetched.
-    ahead: VecDeque<Result<Row>>,
+    ahead: RowQueue,
     /// The row IDs of the last row that was fetched.
     last_ids: Row,
-    usage: Usage,
+    space: Arc<dyn SpillSpace>,
+}
+
+/// Rows that wait for a fetch, and the error that follows them.
+#[derive(Default)]
+struct RowQueue {
+    rows: Spool<Rows>,
+    /// The number of rows that have been copied to `page`.
+    copied: usize,
+    page: VecDeque<Row>,
+    failure: Option<Error>,
+}
+
+impl RowQueue {
+    fn pop(&mut self) -> Result<Option<Row>> {
+        if self.page.is_empty() && !self.rows.is_empty() {
+            self.page = self.rows.read_from(self.copied)?.into();
+            self.copied += self.page.len();
+            if self.copied == self.rows.len() {
+                self.rows = Spool::default();
+                self.copied = 0;
+            }
+        }
+        match self.page.pop_front() {
+            Some(row) => Ok(Some(row)),
+            None => self.failure.take().map_or(Ok(None), Err),
+        }
+    }
 }
 
 impl LockingCursor {
@@ -52,15 +79,15 @@ impl LockingCursor {
     ) -> Result<(LockingCursor, BatchStream)> {
         let plan = plan.as_arc();
         let program = route::begin_operators(plan, &cx, &parameters, Purpose::Cursor).await?.program;
-        let tracker = cx.nesting.trackers.track_tables(plan);
+        let space = cx.spill_space();
+        let tracker = cx.nesting.trackers.track_tables(plan, space.clone());
         let progress = QueryProgress::start(plan, &program, &cx);
         let unread =
             output::generate(|sink| produce(plan.clone(), program, cx, parameters, tracker.clone(), sink).boxed());
         let unread = count_stream(progress, unread);
-        let ahead = VecDeque::new();
+        let ahead = RowQueue::default();
         let last_ids = Row::new();
-        let usage = Usage::default();
-        let state = State { plan: plan.clone(), tracker, unread, has_started: false, ahead, last_ids, usage };
+        let state = State { plan: plan.clone(), tracker, unread, has_started: false, ahead, last_ids, space };
         let state = Arc::new(Mutex::new(state));
         let cursor = LockingCursor(state.clone());
         let fetched = stream::poll_fn(move |context| state.lock().poll_fetch(context));
@@ -70,7 +97,7 @@ impl LockingCursor {
     /// Returns a tracker of the last row that was fetched, and the index that the row has there.
     ///
     /// # Errors
-    /// 22023 for an invalid row ID.
+    /// Those of spilling.
     pub fn track_last_row(&self) -> Result<(Arc<RowTracker>, usize)> {
         let state = self.0.lock();
         Ok((state.tracker.clone(), state.tracker.add_result_row(&state.last_ids)?))
@@ -80,7 +107,7 @@ impl LockingCursor {
     /// locks the first, this locks the remaining rows.
     ///
     /// # Errors
-    /// Those of the query, and 53200 if the rows do not fit in memory.
+    /// Those of the query, and those of spilling.
     pub async fn finish_scans(&self) -> Result<()> {
         std::future::poll_fn(|context| self.0.lock().poll_scans(context)).await
     }
@@ -89,8 +116,7 @@ impl LockingCursor {
 impl State {
     fn poll_fetch(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Chunk>>> {
         let width = self.plan.columns.len();
-        while let Some(row) = self.ahead.pop_front() {
-            let mut row = row?;
+        while let Some(mut row) = self.ahead.pop()? {
             let ids = row.split_off(width);
             if !self.tracker.skips_ids(&ids)? {
                 self.last_ids = ids;
@@ -110,22 +136,20 @@ impl State {
     fn poll_scans(&mut self, context: &mut Context<'_>) -> Poll<Result<()>> {
         let only_starts = self.plan.reads_before_locking();
         while !(only_starts && self.has_started) {
-            match ready!(self.unread.poll_next_unpin(context)) {
-                None => break,
-                Some(Ok(chunk)) => {
-                    self.has_started = true;
-                    let counted = self.usage.add(chunk.rows.iter().flatten());
-                    self.ahead.extend(chunk.rows.into_iter().map(Ok));
-                    counted?;
-                }
-                Some(Err(error)) => {
-                    // The cursor can outlive the error through ROLLBACK TO, and must not seem complete.
-                    self.ahead.push_back(Err(error.clone()));
-                    return Poll::Ready(Err(error));
-                }
+            let Some(chunk) = ready!(self.unread.poll_next_unpin(context)) else { break };
+            if let Err(error) = chunk.and_then(|chunk| self.keep_ahead(chunk)) {
+                // The cursor can outlive the error through ROLLBACK TO, and must neither seem complete nor miss a row.
+                self.ahead.failure = Some(error.clone());
+                self.unread = stream::empty().boxed();
+                return Poll::Ready(Err(error));
             }
         }
         Poll::Ready(Ok(()))
+    }
+
+    fn keep_ahead(&mut self, chunk: Chunk) -> Result<()> {
+        self.has_started = true;
+        chunk.rows.into_iter().try_for_each(|row| self.ahead.rows.push(row, &*self.space))
     }
 }
 

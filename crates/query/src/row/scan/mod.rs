@@ -60,8 +60,6 @@ const MAX_UNION_BYTES: usize = 16 << 20;
 pub(crate) enum Reading {
     /// Rows are read as they are requested.
     Lazy,
-    /// All rows are read by the first call.
-    Eager,
     /// Nothing else reads in the statement's snapshot, so the scan may renew that before its first row.
     Alone,
 }
@@ -84,8 +82,6 @@ pub(crate) struct TableScan {
     single_range: Option<SingleRange>,
     exact_path: Option<usize>,
     sorted_keys: usize,
-    /// True if all rows are read by the first call.
-    is_eager: bool,
     /// True if parts are opened together, so that their requests to other nodes share a round trip.
     is_concurrent: bool,
     /// True until the parts at each site have been combined.
@@ -248,7 +244,6 @@ impl TableScan {
             single_range: route.single_range,
             exact_path: route.exact_path,
             sorted_keys: order.map_or(0, |order| order.requested.len()),
-            is_eager: reading == Reading::Eager,
             is_concurrent,
             combines,
             skips_at_site,
@@ -276,7 +271,7 @@ impl TableScan {
     fn is_sequential(&self) -> bool {
         let is_merged = !self.reader.order.is_empty() && self.parts.len() > 1;
         let is_combined = is_merged || self.is_concurrent || self.has_duplicates();
-        !is_combined && !self.is_eager && self.deferred.is_empty() && !self.needs_search()
+        !is_combined && self.deferred.is_empty() && !self.needs_search()
     }
 
     /// Records the start of a run, and counts it if it reads the whole table.
@@ -570,33 +565,23 @@ impl TableRows for TableScan {
         if !self.has_started {
             self.begin().await?;
         }
-        let mut rows = Vec::new();
-        let mut usage = Usage::default();
-        loop {
-            let mut batch = if self.union.is_some() {
-                Box::pin(self.read_union()).await?
-            } else if self.last_key.is_some() {
-                Box::pin(self.read_distinct()).await?
-            } else {
-                self.read(self.max_rows).await?
-            };
-            if !self.deferred.is_empty() {
-                batch = Box::pin(self.complete(batch)).await?;
-            }
-            let is_last = batch.is_empty() || !self.is_eager;
-            rows.reserve(batch.len());
-            for (fragment, row) in batch {
-                if self.is_eager {
-                    usage.add(&row)?;
-                }
-                let mut converted = StoredRow::default();
-                self.reader.convert(fragment, row, &mut converted)?;
-                rows.push(converted);
-            }
-            if is_last {
-                return Ok(rows);
-            }
+        let mut batch = if self.union.is_some() {
+            Box::pin(self.read_union()).await?
+        } else if self.last_key.is_some() {
+            Box::pin(self.read_distinct()).await?
+        } else {
+            self.read(self.max_rows).await?
+        };
+        if !self.deferred.is_empty() {
+            batch = Box::pin(self.complete(batch)).await?;
         }
+        let mut rows = Vec::with_capacity(batch.len());
+        for (fragment, row) in batch {
+            let mut converted = StoredRow::default();
+            self.reader.convert(fragment, row, &mut converted)?;
+            rows.push(converted);
+        }
+        Ok(rows)
     }
 
     fn end_run(&mut self) -> bool {

@@ -1,6 +1,7 @@
 //! The transaction, the session and the services that a statement runs with.
 
 use super::nesting::Nesting;
+use super::tracking::RowTracker;
 use crate::access::{CursorMark, SessionAccess, TransitionTable};
 use crate::broker::ExternalServices;
 use crate::interrupt::Interrupt;
@@ -10,8 +11,9 @@ use crate::row::buffers::changes::LockContext;
 use crate::row::reads::observer::Observer;
 use crate::row::reads::row_source::{RowSource, ScanContext};
 use crate::row::route_kind::RouteSet;
+use crate::row_spool::RowSpool;
 use crate::system::functions::CallContext;
-use atoll_model::{IndexId, RelationId, Result, Row, Table};
+use atoll_model::{DatabaseId, IndexId, RelationId, Result, Row, Table};
 use atoll_ports::cluster::{Cluster, FragmentRef, Transaction};
 use atoll_ports::progress::{Progress, WorkKind};
 use atoll_ports::site::FragmentStatistics;
@@ -85,6 +87,27 @@ impl SpillSpace for RunContext {
     }
 }
 
+/// The spill space of a cursor. It refers to neither the session nor the transaction, so the session can own it.
+struct CursorSpace {
+    engine: Arc<Engine>,
+    database: DatabaseId,
+}
+
+impl SpillSpace for CursorSpace {
+    fn max_buffer_bytes(&self) -> usize {
+        self.engine.max_spool_bytes()
+    }
+
+    fn create_file(&self) -> Result<Arc<dyn SpillFile>> {
+        self.engine.create_spool_file(self.database)
+    }
+
+    fn check_interrupt(&self) -> Result<()> {
+        // A cursor must also follow the rollback of a cancelled statement.
+        Ok(())
+    }
+}
+
 impl LockContext for RunContext {
     fn transaction(&self) -> &dyn Transaction {
         &*self.txn
@@ -99,6 +122,22 @@ impl RunContext {
     /// Returns the session for a call, given its [`is_implicit`](atoll_sql::algebra::FunctionCall::is_implicit).
     pub(crate) fn session_for(&self, is_implicit: bool) -> &dyn SessionAccess {
         &**self.owner_session.as_ref().filter(|_| is_implicit).unwrap_or(&self.session)
+    }
+
+    /// Returns a spill space that can outlive the statement.
+    pub(crate) fn spill_space(&self) -> Arc<dyn SpillSpace> {
+        Arc::new(CursorSpace { engine: self.engine.clone(), database: self.txn.counters().database() })
+    }
+
+    /// Removes the row IDs from the result of a plan, and tracks their rows. Returns `None` if the plan has no IDs.
+    ///
+    /// # Errors
+    /// 22023 if `result` is not that of the plan, those of spilling, and those of an interrupt.
+    pub fn track_rows(&self, plan: &RowPlan, result: &mut RowSpool) -> Result<Option<Arc<RowTracker>>> {
+        if plan.addresses.row_ids.is_empty() {
+            return Ok(None);
+        }
+        self.nesting.trackers.track(plan, result, self.spill_space(), &self.interrupt).map(Some)
     }
 
     /// Reports work on a table in `atoll.progress`, until the handle and its clones are dropped.

@@ -5,4 +5,5 @@ pub(super) mod environment;
 pub(super) mod nesting;
 pub(super) mod open_scans;
 pub(super) mod postponed;
+mod row_history;
 pub(super) mod tracking;

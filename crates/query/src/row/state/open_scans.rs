@@ -39,6 +39,16 @@ enum ScanState {
     Detached(Result<spool::IntoIter<StoredRows>>),
 }
 
+impl ScanState {
+    async fn next_rows(&mut self) -> Result<Vec<StoredRow>> {
+        match self {
+            ScanState::Open(rows) => rows.next_rows().await,
+            ScanState::Detached(Ok(rows)) => next_batch(rows),
+            ScanState::Detached(Err(error)) => Err(error.clone()),
+        }
+    }
+}
+
 impl OpenScans {
     /// Returns a handle to a scan that [`OpenScans::detach`] can reach.
     pub fn register(&self, rows: Box<dyn TableRows>, is_batch: bool) -> Box<dyn TableRows> {
@@ -66,6 +76,41 @@ impl OpenScans {
             }
         }
         Ok(())
+    }
+}
+
+/// A scan whose first call reads all rows, so that the session's later statements cannot affect it.
+pub(crate) struct EagerScan {
+    state: ScanState,
+    sorted_prefix: usize,
+    exact_path: Option<usize>,
+    space: Arc<dyn SpillSpace>,
+}
+
+impl EagerScan {
+    pub(crate) fn new(rows: Box<dyn TableRows>, space: Arc<dyn SpillSpace>) -> Self {
+        let sorted_prefix = rows.sorted_prefix();
+        let exact_path = rows.exact_path();
+        EagerScan { state: ScanState::Open(rows), sorted_prefix, exact_path, space }
+    }
+}
+
+#[dyn_async]
+impl TableRows for EagerScan {
+    fn sorted_prefix(&self) -> usize {
+        self.sorted_prefix
+    }
+
+    fn exact_path(&self) -> Option<usize> {
+        self.exact_path
+    }
+
+    async fn next_rows(&mut self) -> Result<Vec<StoredRow>> {
+        if let ScanState::Open(rows) = &mut self.state {
+            let all = read_to_end(&mut **rows, &*self.space).await;
+            self.state = ScanState::Detached(all);
+        }
+        self.state.next_rows().await
     }
 }
 
@@ -101,7 +146,8 @@ impl Codec for StoredRows {
     type Item = StoredRow;
 
     fn size(row: &StoredRow) -> usize {
-        size_of::<StoredRow>() + row.values.iter().map(Datum::memory_size).sum::<usize>()
+        let id_bytes = row.id.as_ref().map_or(0, |id| id.len());
+        size_of::<StoredRow>() + id_bytes + row.values.iter().map(Datum::memory_size).sum::<usize>()
     }
 
     fn encode(&mut self, row: &StoredRow, out: &mut Vec<u8>) -> Result<()> {
@@ -129,11 +175,7 @@ impl TableRows for ScanHandle {
     }
 
     async fn next_rows(&mut self) -> Result<Vec<StoredRow>> {
-        match &mut *self.0.state.lock().await {
-            ScanState::Open(rows) => rows.next_rows().await,
-            ScanState::Detached(Ok(rows)) => next_batch(rows),
-            ScanState::Detached(Err(error)) => Err(error.clone()),
-        }
+        self.0.state.lock().await.next_rows().await
     }
 }
 

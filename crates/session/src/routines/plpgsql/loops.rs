@@ -127,15 +127,19 @@ fn flow_after(repeated: &Loop, flow: Flow) -> Option<Flow> {
 /// PostgreSQL prefetches rows unless the routine can end the transaction.
 fn rows(columns: Arc<RowType>, rows: RowSpool, tracker: Option<Arc<RowTracker>>, prefetches: bool) -> Items {
     let Some(tracker) = tracker else { return Box::new(rows.into_iter().map(move |row| Typed::row(&columns, row?))) };
-    let mut remaining = rows.into_iter().enumerate().filter(move |(index, _)| !tracker.skips(*index));
-    let mut fetched = VecDeque::<(usize, Result<Vec<Datum>>)>::new();
+    let mut remaining = rows.into_iter().enumerate().filter_map(move |(index, row)| match tracker.skips(index) {
+        Ok(true) if row.is_ok() => None,
+        Ok(_) => Some(row),
+        Err(error) => Some(Err(error)),
+    });
+    let mut fetched = VecDeque::<Result<Vec<Datum>>>::new();
     let mut count = FIRST_PREFETCH_ROWS;
     Box::new(std::iter::from_fn(move || {
         if fetched.is_empty() {
             fetched.extend(remaining.by_ref().take(if prefetches { count } else { 1 }));
             count = PREFETCH_ROWS;
         }
-        fetched.pop_front().map(|(_, row)| Typed::row(&columns, row?))
+        fetched.pop_front().map(|row| Typed::row(&columns, row?))
     }))
 }
 

@@ -1,7 +1,7 @@
 //! Tests the limits that ALTER ROLE gives a role, and the connections that are reserved for operators.
 
 use atoll_e2e::cluster::Cluster;
-use atoll_e2e::server::Server;
+use atoll_e2e::server::{Atoll, Server};
 use atoll_e2e::sql_helpers::{await_query_result, connect, expect_sql_error, rows, run};
 use atoll_e2e::wire::Client;
 use std::thread;
@@ -138,6 +138,29 @@ fn small_transactions_share_the_memory_of_their_role() {
     assert_eq!(outcomes[7].as_deref(), Some("53200"), "{outcomes:?}");
     drop(clients);
     await_query_result(admin, "SELECT node FROM atoll.role_usage WHERE user_name = 'analyst'", &[]);
+}
+
+#[test]
+fn locking_queries_exceed_the_memory_of_their_role() {
+    let atoll = Atoll::start();
+    let admin = &mut connect(&atoll);
+    run(admin, "CREATE ROLE analyst LOGIN; CREATE TABLE t (id text PRIMARY KEY); GRANT ALL ON t TO analyst");
+    // The keys alone exceed the limit.
+    run(admin, "INSERT INTO t SELECT repeat(md5(g::text), 60) FROM generate_series(1, 5000) g");
+    run(admin, "ALTER ROLE analyst SET atoll.memory_limit = '8MB'");
+    let client = &mut connect_analyst(&atoll);
+    await_query_result(client, "SHOW atoll.memory_limit", &["8MB"]);
+
+    run(client, "BEGIN; DECLARE c CURSOR FOR SELECT length(id) FROM t FOR UPDATE");
+    assert_eq!(rows(client, "FETCH 2 FROM c"), ["1920", "1920"]);
+    run(client, "COMMIT");
+    assert_eq!(rows(client, "SELECT count(*) FROM (SELECT id FROM t FOR UPDATE) s"), ["5000"]);
+    run(
+        client,
+        "DO $$ DECLARE r record; visited int = 0; BEGIN
+           FOR r IN SELECT id FROM t FOR UPDATE LOOP visited = visited + 1; END LOOP;
+           ASSERT visited = 5000; END $$",
+    );
 }
 
 #[test]

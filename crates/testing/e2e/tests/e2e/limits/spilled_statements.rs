@@ -143,6 +143,45 @@ fn routines_and_new_tables_agree_with_postgresql() {
 }
 
 #[test]
+fn locking_cursors_agree_with_postgresql() {
+    compare(
+        "CREATE TABLE single AS SELECT 1 AS n",
+        &[
+            "BEGIN; DECLARE c CURSOR FOR SELECT * FROM t ORDER BY id FOR UPDATE; MOVE 1500 IN c;
+             UPDATE t SET id = -id WHERE id % 3 = 0; SAVEPOINT s; DELETE FROM t; ROLLBACK TO s;
+             UPDATE t SET v = 99 WHERE CURRENT OF c; FETCH ALL c",
+            // Another statement makes a cursor over several tables read its remaining rows.
+            "COMMIT; BEGIN; DECLARE c CURSOR FOR SELECT t.* FROM t, single FOR UPDATE OF t;
+             DELETE FROM t WHERE id = 1; FETCH ALL c",
+            "COMMIT; BEGIN; DECLARE c CURSOR FOR SELECT * FROM t FOR UPDATE; MOVE 10 IN c; COMMIT",
+        ],
+    );
+}
+
+#[test]
+fn locking_loops_agree_with_postgresql() {
+    compare(
+        "CREATE TABLE seen (total bigint)",
+        &[
+            "DO $$ DECLARE r record; total bigint = 0; BEGIN
+               FOR r IN SELECT id FROM t ORDER BY id FOR UPDATE LOOP
+                 total = total + r.id;
+                 IF r.id = 1 THEN
+                   UPDATE t SET id = -id WHERE id > 100 AND id % 3 = 0;
+                   BEGIN DELETE FROM t; RAISE 'undone'; EXCEPTION WHEN raise_exception THEN NULL; END;
+                 END IF;
+               END LOOP;
+               INSERT INTO seen VALUES (total); END $$; TABLE seen",
+            "DO $$ DECLARE c CURSOR FOR SELECT id FROM t ORDER BY id FOR UPDATE; BEGIN
+               OPEN c; MOVE FORWARD 1599 IN c;
+               UPDATE t SET id = id + 5000;
+               BEGIN UPDATE t SET id = id + 10000; RAISE 'undone'; EXCEPTION WHEN raise_exception THEN NULL; END;
+               UPDATE t SET v = 99 WHERE CURRENT OF c; END $$",
+        ],
+    );
+}
+
+#[test]
 fn foreign_keys_agree_with_postgresql() {
     compare(
         "CREATE TABLE child (u int REFERENCES t (u) ON UPDATE CASCADE ON DELETE SET NULL, first int);
