@@ -99,6 +99,11 @@ groups:
         annotations:
           summary: "p99 statement latency exceeds 5 s on {{ $labels.instance }}"
           description: "SELECT query, calls, mean_ms FROM atoll.statements ORDER BY total_ms DESC LIMIT 10 lists the most expensive statements. Profile them with EXPLAIN ANALYZE."
+      - alert: AtollSessionBlocked
+        expr: atoll_longest_lock_wait_seconds > 60
+        annotations:
+          summary: "a session on {{ $labels.instance }} has been blocked for {{ $value | humanizeDuration }}"
+          description: "SELECT pid, wait_table, blocked_by, wait_sites FROM atoll.sessions WHERE wait_start IS NOT NULL shows the table and the blocker. End that session with pg_terminate_backend. If there is none, look for a prepared transaction in atoll.in_doubt."
       - alert: AtollConnectionsRefused
         expr: sum by (instance, reason) (increase(atoll_connections_refused_total[5m])) > 0
         annotations:

@@ -206,12 +206,24 @@ async function query(sites) {
   await waitForText('<img src=x', page.getByRole('alert'));
 }
 
+/** Checks the finding for a blocked session. The console's query is changed to report it after a second. */
+async function expectBlockedFinding(holder, waiter) {
+  const shorten = (route) =>
+    route.continue({ postData: route.request().postData().replace("interval '1 minute' AS is_overdue", "interval '1 second' AS is_overdue") });
+  await page.route(`${base}/query`, shorten);
+  await open('Overview');
+  await waitForText('1 session is blocked on table users');
+  await waitForText(new RegExp(`session ${waiter.processID} on node \\d has waited for session ${holder.processID} .*name = 'held'`));
+  await page.unrouteAll({ behavior: 'wait' });
+}
+
 async function activity(sql) {
   await sql.query("SELECT id FROM users WHERE name = 'user 7'");
   const [holder, waiter] = [await session(), await session()];
   await holder.query("BEGIN; UPDATE users SET name = 'held' WHERE id = 1");
   await waiter.query('SET lock_timeout = 0');
   const waited = waiter.query("UPDATE users SET name = 'waits' WHERE id = 1").catch((error) => error.code);
+  await expectBlockedFinding(holder, waiter);
   await open('Sessions');
   await waitForText("name = 'waits'", panel('Locks').locator('.tree .tree'));
   await screenshot('sessions');

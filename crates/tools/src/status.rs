@@ -1,4 +1,4 @@
-//! `atoll status`: shows a cluster's nodes, its coordinator and its sites, from the server's system views.
+//! `atoll status`: shows a cluster's nodes, its coordinator, its sites and its blocked sessions, from the server's system views.
 
 use std::process::ExitCode;
 
@@ -6,6 +6,7 @@ use clap::Args;
 
 use crate::application;
 use crate::sql::{self, DEFAULT_URL, Format, SqlArgs};
+use atoll_cli::client::Target;
 
 const NODES: &str = "SELECT node, address, state, is_coordinator, epoch, is_leader, lag, round_trip_us, uptime_s, crashes \
      FROM atoll.nodes ORDER BY node";
@@ -13,6 +14,10 @@ const NODES: &str = "SELECT node, address, state, is_coordinator, epoch, is_lead
 const SITES: &str = "SELECT s.name AS site, s.engine, s.node, count(r.fragment_id) AS copies, \
      count(r.fragment_id) FILTER (WHERE r.state <> 'serving') AS not_serving \
      FROM atoll.sites s LEFT JOIN atoll.replicas r ON r.site = s.name GROUP BY s.name, s.engine, s.node ORDER BY s.name";
+
+const BLOCKED: &str = "SELECT pid AS blocked_pid, node, round(extract(epoch FROM now() - wait_start)) AS waited_s, \
+     wait_event, wait_table, blocked_by FROM atoll.sessions WHERE wait_start < now() - interval '5 seconds' \
+     ORDER BY wait_start";
 
 /// Arguments of `atoll status`.
 #[derive(Args, Debug)]
@@ -31,5 +36,19 @@ pub struct StatusArgs {
 /// Runs the subcommand.
 pub async fn run(args: StatusArgs) -> ExitCode {
     let url = args.url_option.or(args.url).or_else(application::url).unwrap_or_else(|| DEFAULT_URL.to_owned());
-    sql::run(SqlArgs::of(url, vec![NODES.to_owned(), SITES.to_owned()], args.format)).await
+    let code = sql::run(SqlArgs::of(url.clone(), vec![NODES.to_owned(), SITES.to_owned()], args.format)).await;
+    // Programs read the other formats, and expect two results.
+    if code == ExitCode::SUCCESS && args.format == Format::Aligned && has_blocked_sessions(&url).await {
+        return sql::run(SqlArgs::of(url, vec![BLOCKED.to_owned()], args.format)).await;
+    }
+    code
+}
+
+/// Returns false if that is unknown. Release 0.5 does not record the start of a wait, so the query fails there.
+async fn has_blocked_sessions(url: &str) -> bool {
+    let Ok(target) = Target::parse(url) else { return false };
+    let Ok(mut client) = target.connect().await else { return false };
+    let result = client.query_catalog(BLOCKED).await;
+    client.close().await;
+    result.is_ok_and(|blocked| !blocked.rows.is_empty())
 }

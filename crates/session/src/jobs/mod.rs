@@ -15,6 +15,7 @@ mod events;
 mod expiry;
 mod failover;
 mod internal;
+mod lock_wait_metric;
 mod preparations;
 mod program;
 mod refresh;
@@ -76,6 +77,7 @@ impl RunningJobs {
         self.ensure("temporary schemas".into(), temporary::run);
         self.ensure("archiving".into(), change_log::run);
         self.ensure("fence".into(), failover::fence::run);
+        self.ensure("lock wait metric".into(), lock_wait_metric::run);
         if catalog.is_standby() {
             self.ensure("standby metrics".into(), standby_metrics::run);
         }

@@ -16,7 +16,7 @@ use atoll_ports::waits::{WaitEvent, Waits};
 use atoll_query::access::RunningQuery;
 use atoll_sql::syntax::RedactedText;
 use parking_lot::{Mutex, MutexGuard};
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -182,6 +182,19 @@ impl Sessions {
         let Some(entry) = self.0.lock().get(&process_id).cloned() else { return Some(query.started_at()) };
         let activity = entry.activity.lock();
         activity.query_started_at.filter(|start| activity.state == SessionInfo::ACTIVE && *start <= query.last_run_at())
+    }
+
+    /// Returns the process IDs and the starts of the running statements, except for the endless streams of slots.
+    pub(crate) fn active_statements(&self) -> BTreeSet<(i32, i64)> {
+        let entries: Vec<Arc<SessionEntry>> = self.0.lock().values().cloned().collect();
+        let mut statements = BTreeSet::new();
+        for entry in entries {
+            let activity = entry.activity.lock();
+            if activity.state == SessionInfo::ACTIVE && activity.sender.strong_count() == 0 {
+                statements.extend(activity.query_started_at.map(|start| (entry.process_id, start)));
+            }
+        }
+        statements
     }
 
     /// Returns the waits that the sessions' statements have reported.

@@ -8,7 +8,7 @@ use atoll_e2e::http::request;
 use atoll_e2e::prerequisite::{MOUNTS, installed};
 use atoll_e2e::require;
 use atoll_e2e::server::{Atoll, Server, atoll_command, free_port};
-use atoll_e2e::sql_helpers::{connect, run};
+use atoll_e2e::sql_helpers::{connect, rows, run};
 use std::fs::{self, File};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::process::{Child, Command, Stdio};
@@ -205,4 +205,40 @@ fn disk_full_gauge_follows_free_space() -> TestResult {
     await_metrics(http, |text| has_line(text, "atoll_storage_refuses_writes 1"))?;
     disk.remove_filler()?;
     await_metrics(http, |text| has_line(text, "atoll_storage_refuses_writes 0"))
+}
+
+#[test]
+fn blocked_session_shows_in_the_gauge_of_its_node_and_in_status() -> TestResult {
+    let longest_wait = |text: &str| -> Option<f64> {
+        text.lines().find_map(|line| line.strip_prefix("atoll_longest_lock_wait_seconds ")?.parse().ok())
+    };
+    let cluster = Cluster::start(3);
+    let status = |format: &str| -> std::io::Result<String> {
+        let output = atoll_command()?.args(["status", "--format", format, &cluster.node(3).url()]).output()?;
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+    };
+    let mut holder = connect(cluster.node(1));
+    let mut waiter = connect(cluster.node(2));
+    let mut sleeper = connect(cluster.node(3));
+    let holder_id = rows(&mut holder, "SELECT pg_backend_pid()").remove(0);
+    run(&mut holder, "CREATE TABLE contended (id int PRIMARY KEY, n int); INSERT INTO contended VALUES (1, 0)");
+    run(&mut holder, "BEGIN; UPDATE contended SET n = 1");
+    run(&mut waiter, "SET lock_timeout = 0");
+    assert!(!status("aligned")?.contains("blocked_pid"));
+
+    // A long statement that is not blocked does not count, and neither does the wait of another node's session.
+    let sleeping = std::thread::spawn(move || run(&mut sleeper, "SELECT pg_sleep(12)"));
+    let waiting = std::thread::spawn(move || run(&mut waiter, "UPDATE contended SET n = 2"));
+    await_metrics(cluster.node(2).http_address(), |text| longest_wait(text).is_some_and(|seconds| seconds > 5.0))?;
+    let shown = status("aligned")?;
+    let blocker = format!("{{{holder_id}}}");
+    assert!(shown.lines().any(|line| line.contains("contended") && line.contains(&blocker)), "{shown}");
+    assert!(!status("csv")?.contains("blocked_pid"));
+    sleeping.join().map_err(|_| "the session panicked")?;
+    assert_eq!(longest_wait(&cluster.node(3).get("/metrics")?.1), Some(0.0));
+
+    run(&mut holder, "COMMIT");
+    waiting.join().map_err(|_| "the session panicked")?;
+    await_metrics(cluster.node(2).http_address(), |text| longest_wait(text) == Some(0.0))
 }
