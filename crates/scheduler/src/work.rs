@@ -8,10 +8,11 @@ use crate::wait_events::Waits;
 use atoll_model::probes;
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, Shared};
+use parking_lot::Mutex;
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 /// The time for which the tasks of a statement run before it is bulk work.
@@ -145,6 +146,8 @@ struct State {
     admission: OnceLock<Option<Admission>>,
     /// See [`crate::fair_queue`].
     position: Arc<AtomicU64>,
+    /// The waits of the [hosted](crate::waits::host) statement that the work is running.
+    hosted_waits: Mutex<Weak<Waits>>,
 }
 
 impl Work {
@@ -179,6 +182,7 @@ impl Work {
             must_move: AtomicBool::new(false),
             admission: OnceLock::new(),
             position: Arc::default(),
+            hosted_waits: Mutex::default(),
         }))
     }
 
@@ -245,6 +249,14 @@ impl Work {
 
     pub(crate) fn blocks_others(&self) -> bool {
         self.0.owner.blocks_others()
+    }
+
+    pub(crate) fn host(&self, waits: &Arc<Waits>) {
+        *self.0.hosted_waits.lock() = Arc::downgrade(waits);
+    }
+
+    pub(crate) fn hosted_waits(&self) -> Option<Arc<Waits>> {
+        self.0.hosted_waits.lock().upgrade()
     }
 
     pub(crate) fn position(&self) -> Arc<AtomicU64> {

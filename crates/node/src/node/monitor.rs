@@ -24,6 +24,7 @@ use atoll_ports::progress::NodeWork;
 use atoll_ports::replication::SenderState;
 use atoll_ports::scheduler::{self, RoleUsage};
 use atoll_ports::supervisor::{self, JobStatus};
+use atoll_ports::waits::WaitEvent;
 use atoll_protocol::locks::Mode;
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -183,8 +184,7 @@ impl Monitor for ClusterMonitor {
         let (mut sessions, waits, reported, calls) =
             futures::join!(self.sessions(), detector.all_waits(), reported, calls);
         for session in &mut sessions {
-            let of_node = reported.get(&session.node).and_then(|report| report.as_ref().ok());
-            session.wait = of_node.and_then(|waits| waits.get(&session.process_id)).copied();
+            session.wait = reported_wait(session, &reported);
         }
         let by_transaction: HashMap<_, _> = sessions
             .iter()
@@ -317,6 +317,14 @@ impl Monitor for ClusterMonitor {
 
 fn starting_up() -> Error {
     Error::new(ErrorKind::CannotConnectNow, "the node is starting up")
+}
+
+/// Returns the wait of a session on its own node, or else on the host of its shipped call.
+fn reported_wait(session: &SessionInfo, reports: &NodeReports<BTreeMap<i32, WaitEvent>>) -> Option<WaitEvent> {
+    let wait_on = |node: &Option<NodeId>| reports.get(node)?.as_ref().ok()?.get(&session.process_id).copied();
+    // Only the process IDs of clients are unique in a cluster.
+    let mut hosts = reports.keys().filter(|_| session.process_id > 0);
+    wait_on(&session.node).or_else(|| hosts.find_map(wait_on))
 }
 
 /// Adds a blocked request for a cluster-wide lock to the locks of a session, if it is for a table.

@@ -70,14 +70,14 @@ impl CallHost {
         let Some(cx) = self.context(state, txn, call) else { return (None, SequenceDraws::new()) };
         let Some(runnable) = prepare(&cx, call) else { return (None, SequenceDraws::new()) };
         let mut running = Box::pin(execute(&cx, &runnable, group, call));
-        let result = poll_fn(|context| {
+        let polling = poll_fn(|context| {
             let limit = if task::event_loop().is_some() { MAX_INLINE_POLL_TIME } else { MAX_POLL_TIME };
             *deadline.lock() = Some(Instant::now() + limit);
             let poll = running.as_mut().poll(context);
             *deadline.lock() = None;
             poll
-        })
-        .await;
+        });
+        let result = shared.hosted_waits.run(call.process_id, polling).await;
         scheduler::record_statement(started_at.elapsed());
         let draws = std::mem::take(&mut *cx.view.session.draws.lock());
         (result.transpose().and_then(|result| answer(&cx.view.session, result)), draws)

@@ -51,7 +51,9 @@ impl LocalMonitor for EngineShared {
     }
 
     fn waits(&self) -> BTreeMap<i32, WaitEvent> {
-        self.sessions.waits()
+        let mut waits = self.hosted_waits.shown();
+        waits.extend(self.sessions.waits());
+        waits
     }
 
     fn signal(&self, process_id: i32, started_at: i64, signal: Signal) -> bool {

@@ -116,6 +116,36 @@ fn limits_of_a_role_hold_on_every_node() {
 }
 
 #[test]
+fn shipped_statement_shows_its_wait_for_a_spill_file() {
+    let cluster = Cluster::start(3);
+    let admin = &mut connect(cluster.node(1));
+    run(admin, "CREATE ROLE analyst LOGIN; CREATE TABLE t (id int PRIMARY KEY, s text); GRANT ALL ON t TO analyst");
+    run(admin, "INSERT INTO t SELECT g, repeat(md5(g::text), 10) FROM generate_series(1, 40000) g");
+    run(admin, "ALTER ROLE analyst SET atoll.memory_limit = '8MB'");
+    let sorts = "DO 'BEGIN LOOP PERFORM length(s) FROM t ORDER BY s OFFSET 39999; END LOOP; END'";
+    let spilling = "SELECT u.node <> s.node FROM atoll.sessions s JOIN atoll.role_usage u USING (user_name) \
+        WHERE user_name = 'analyst' AND s.wait_event = 'SpillFile' AND u.spill_bytes > 0";
+    let mut is_elsewhere = false;
+    // At least one of these nodes does not lead the table.
+    for node in [2, 3] {
+        let mut client = connect_analyst(cluster.node(node));
+        await_query_result(&mut client, "SHOW atoll.memory_limit", &["8MB"]);
+        run(&mut client, "SET atoll.local_reads = off; SET statement_timeout = '2min'");
+        let statement = thread::spawn(move || expect_sql_error(&mut client, sorts).0);
+        let seen = cluster.eventually("the statement waits for a spill file", |observer| {
+            let result = observer.query(spilling)?;
+            is_elsewhere |= result.scalar() == Some("t");
+            Ok(!result.rows.is_empty())
+        });
+        seen.expect("the wait should be shown");
+        run(admin, "SELECT pg_cancel_backend(pid) FROM pg_stat_activity WHERE usename = 'analyst'");
+        assert_eq!(statement.join().ok().as_deref(), Some("57014"));
+        await_query_result(admin, "SELECT node FROM atoll.role_usage WHERE user_name = 'analyst'", &[]);
+    }
+    assert!(is_elsewhere, "no statement was shipped");
+}
+
+#[test]
 fn small_transactions_share_the_memory_of_their_role() {
     let insert = |first: u32| {
         format!("INSERT INTO t SELECT {first} + g, repeat(md5(g::text), 25) FROM generate_series(1, 100) g")
