@@ -3,7 +3,7 @@
 //! Invariant: a command is reported only while its [`Progress`] exists, so it leaves no row after its statement.
 
 use crate::rare_mutex::RareMutex;
-use atoll_model::clock;
+use atoll_model::{RelationId, clock};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -106,13 +106,25 @@ pub struct PhaseReport {
     pub total_rows: u64,
 }
 
-/// The rebuild of a member, which belongs to no session. Nodes exchange it, so its fields never change.
+/// What a task does. Nodes exchange it, so add new variants at the end.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub enum TaskKind {
+    /// It rebuilds a member of a replica group.
+    Rebuild {
+        /// The name of the replica group.
+        group: String,
+        /// The name of the member.
+        member: String,
+    },
+    /// It builds the global index that has this entry table.
+    GlobalIndex(RelationId),
+}
+
+/// Long work that belongs to no session. Nodes exchange it, so its fields never change.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct TaskReport {
-    /// The name of the replica group.
-    pub group: String,
-    /// The name of the member.
-    pub member: String,
+    /// What the task does.
+    pub kind: TaskKind,
     /// The start, in microseconds since the Unix epoch.
     pub started_at: i64,
     /// Its counts.
@@ -124,8 +136,8 @@ pub struct TaskReport {
 pub struct NodeWork {
     /// The work that sessions have reported, by process ID.
     pub sessions: BTreeMap<i32, WorkReport>,
-    /// The rebuilds of members in the groups that the node hosts.
-    pub rebuilds: Vec<TaskReport>,
+    /// The rebuilds of members in the groups that the node hosts, and the coordinator's builds of global indexes.
+    pub tasks: Vec<TaskReport>,
 }
 
 struct Tracked {
@@ -285,8 +297,7 @@ impl RunningCommands {
 }
 
 struct RunningTask {
-    group: String,
-    member: String,
+    kind: TaskKind,
     started_at: i64,
     tracked: Weak<Mutex<Tracked>>,
 }
@@ -298,11 +309,11 @@ pub struct RunningTasks(Mutex<Vec<RunningTask>>);
 impl RunningTasks {
     /// Reports a task until the handle and its clones are dropped.
     #[must_use]
-    pub fn start(&self, group: String, member: String) -> Progress {
+    pub fn start(&self, kind: TaskKind) -> Progress {
         let tracked = Tracked::shared(0);
         let mut running = self.0.lock();
         running.retain(|earlier| earlier.tracked.strong_count() > 0);
-        running.push(RunningTask { group, member, started_at: clock::now(), tracked: Arc::downgrade(&tracked) });
+        running.push(RunningTask { kind, started_at: clock::now(), tracked: Arc::downgrade(&tracked) });
         Progress(Some(tracked))
     }
 
@@ -311,12 +322,7 @@ impl RunningTasks {
         let report = |task: &RunningTask| {
             let tracked = task.tracked.upgrade()?;
             let phase = tracked.lock().report();
-            Some(TaskReport {
-                group: task.group.clone(),
-                member: task.member.clone(),
-                started_at: task.started_at,
-                phase,
-            })
+            Some(TaskReport { kind: task.kind.clone(), started_at: task.started_at, phase })
         };
         self.0.lock().iter().filter_map(report).collect()
     }

@@ -199,6 +199,7 @@ impl Node {
             prepared: PreparedLookup::default(),
             reader_gates,
             notifications: NotificationHub::default(),
+            index_builds: Default::default(),
             replicator,
             observers: OnceLock::new(),
         });

@@ -126,7 +126,9 @@ impl ClusterMonitor {
     }
 
     fn local_work(&self, local: &dyn LocalMonitor) -> NodeWork {
-        NodeWork { sessions: local.work(), rebuilds: self.node.sites.hosts.rebuilds.report() }
+        let mut tasks = self.node.sites.hosts.rebuilds.report();
+        tasks.extend(self.node.index_builds.report());
+        NodeWork { sessions: local.work(), tasks }
     }
 
     async fn gather<T: DeserializeOwned + Send>(&self, own: Option<T>, request: MonitorRequest) -> Responses<T> {

@@ -28,6 +28,7 @@ use crate::coordinator::Coordinator;
 use crate::sites::leaderless::Replicator;
 use crate::sites::registry::Sites;
 use atoll_model::{Error, Result};
+use atoll_ports::progress::RunningTasks;
 use std::sync::{Arc, OnceLock, Weak};
 
 /// A background service that reacts to catalog changes.
@@ -62,6 +63,7 @@ pub(crate) struct NodeContext {
     pub(crate) recent: RecentTransactions,
     pub(crate) reader_gates: Arc<ReaderGates>,
     pub(crate) notifications: NotificationHub,
+    pub(crate) index_builds: RunningTasks,
     pub(crate) replicator: Option<Arc<Replicator>>,
     /// Set once, when the node opens.
     pub(crate) observers: OnceLock<Vec<Weak<dyn CatalogObserver>>>,

@@ -1,7 +1,8 @@
 //! `atoll.progress`: the long work of all nodes, each with the command that cancels it.
 //!
 //! Invariants:
-//! - A role sees no more than in `pg_stat_activity`, `atoll.moves`, `atoll.group_members` and `atoll.backup_jobs`.
+//! - A role sees no more than in `pg_stat_activity`, `atoll.moves`, `atoll.group_members`, `atoll.global_indexes` and
+//!   `atoll.backup_jobs`.
 //! - The view cancels nothing. Each command checks its own privileges, and is only shown if the role has them.
 
 use super::moves::visible_moves;
@@ -12,7 +13,7 @@ use crate::rows::number;
 use atoll_model::{Catalog, NodeId, RelationId, Row, Table, Value, clock};
 use atoll_ports::cluster::MoveInfo;
 use atoll_ports::monitor::SessionInfo;
-use atoll_ports::progress::{PhaseReport, TaskReport, WorkKind, WorkReport};
+use atoll_ports::progress::{PhaseReport, TaskKind, TaskReport, WorkKind, WorkReport};
 use atoll_sql::syntax::{build, quote_identifier};
 use futures::FutureExt as _;
 use std::collections::HashMap;
@@ -97,10 +98,9 @@ async fn rows(cx: Context<'_>) -> Vec<Row> {
         }
     }
     all.extend(of_moves(&cx, &catalog, moves));
-    let is_administrator = catalog.security().is_administrator(cx.user);
     for (node, report) in reports {
-        let rebuilds = report.into_iter().flat_map(|work| work.rebuilds);
-        all.extend(rebuilds.map(|rebuild| of_rebuild(node, rebuild, is_administrator)));
+        let tasks = report.into_iter().flat_map(|work| work.tasks);
+        all.extend(tasks.filter_map(|task| of_task(&cx, &catalog, node, task)));
     }
     // Like a node that does not respond, a home site without a majority only leaves out rows.
     all.extend(backups.unwrap_or_default().into_iter().map(of_backup));
@@ -189,17 +189,39 @@ fn cancel_move(cx: &Context<'_>, catalog: &Catalog, table: &Table, fragments: &s
     security.is_administrator(cx.user).then_some(command)
 }
 
-fn of_rebuild(node: Option<NodeId>, rebuild: TaskReport, may_cancel: bool) -> Work {
-    let TaskReport { group, member, .. } = &rebuild;
+fn of_task(cx: &Context<'_>, catalog: &Catalog, node: Option<NodeId>, task: TaskReport) -> Option<Work> {
+    let work = match &task.kind {
+        TaskKind::Rebuild { group, member } => of_rebuild(group, member, catalog.security().is_administrator(cx.user)),
+        TaskKind::GlobalIndex(id) => of_global_index(cx, catalog, *id)?,
+    };
+    Some(Work { node, phase: task.phase, started_at: Some(task.started_at), ..work })
+}
+
+/// Returns `None` if the index has been dropped, or if the role may not see its table. No command cancels the build,
+/// because the job starts it again for as long as the index is global.
+fn of_global_index(cx: &Context<'_>, catalog: &Catalog, entry_table: RelationId) -> Option<Work> {
+    let entries = catalog.global_indexes().by_id(entry_table)?;
+    let table = &entries.indexed;
+    if !cx.rights.roles().is_superuser(cx.user) && !cx.catalog.tables().contains_key(&table.id) {
+        return None;
+    }
+    let database = catalog.schemas().database_of(table.name.schema());
+    Some(Work {
+        kind: "index build".to_owned(),
+        database: Some(catalog.databases().name_of(database).to_owned()),
+        table: Some(catalog.display_name(&table.name)),
+        description: Some(t(format!("global index \"{}\"", entries.name()))),
+        ..Work::default()
+    })
+}
+
+fn of_rebuild(group: &str, member: &str, may_cancel: bool) -> Work {
     let description = format!("member \"{member}\" of group \"{group}\"");
     let command = format!("SELECT atoll.cancel_rebuild({}, {})", build::string(group), build::string(member));
     Work {
         kind: "rebuild".to_owned(),
-        node,
         description: Some(t(description)),
         cancel_command: may_cancel.then_some(command),
-        phase: rebuild.phase,
-        started_at: Some(rebuild.started_at),
         ..Work::default()
     }
 }

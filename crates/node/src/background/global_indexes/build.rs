@@ -14,9 +14,11 @@ use atoll_model::{
     RowPlacement, Table, TableChange, costly_invariant, invariant, probes,
 };
 use atoll_ports::cluster::{
-    CatalogAccess as _, CommitControl as _, FragmentRef, RowLocks as _, SchemaChanges as _, TableLock, TableLocks as _,
+    CatalogAccess as _, CommitControl as _, FragmentRef, RowLocks as _, SchemaChanges as _, SiteInfo as _, TableLock,
+    TableLocks as _,
 };
 use atoll_ports::join::join_all;
+use atoll_ports::progress::{Progress, TaskKind};
 use atoll_ports::site::{BranchOptions, Isolation, LockMode, LockWait, RowChange};
 use atoll_ports::task::delay_point;
 use std::collections::{BTreeMap, BTreeSet};
@@ -33,6 +35,18 @@ enum Phase {
     Fill,
     Compare,
     Complete,
+}
+
+impl Phase {
+    /// Returns the name in `atoll.progress`.
+    fn name(self) -> &'static str {
+        match self {
+            Phase::Clear => "clearing index",
+            Phase::Fill => "building index",
+            Phase::Compare => "validating index",
+            Phase::Complete => "committing",
+        }
+    }
 }
 
 /// The progress of a pass over a table. It knows fragments by their IDs, so it also covers those that splits create.
@@ -69,11 +83,14 @@ pub(super) struct Build {
     pub(super) state: GlobalIndexState,
     phase: Phase,
     pass: Pass,
+    progress: Progress,
 }
 
 impl Build {
-    pub(super) fn new(id: RelationId, state: GlobalIndexState) -> Self {
-        Build { id, state, phase: Phase::Clear, pass: Pass::default() }
+    pub(super) fn new(node: &NodeContext, id: RelationId, state: GlobalIndexState) -> Self {
+        let progress = node.index_builds.start(TaskKind::GlobalIndex(id));
+        progress.set_phase(Phase::Clear.name());
+        Build { id, state, phase: Phase::Clear, pass: Pass::default(), progress }
     }
 
     /// Runs one transaction. After an error, the next call repeats it.
@@ -88,6 +105,7 @@ impl Build {
     fn enter(&mut self, phase: Phase) {
         self.phase = phase;
         self.pass = Pass::default();
+        self.progress.begin_phase(phase.name(), 0);
     }
 
     /// Returns the entry table as `txn` sees it.
@@ -106,6 +124,9 @@ impl Build {
             self.enter(if is_clearing { Phase::Fill } else { Phase::Compare });
             return Ok(());
         };
+        // The sizes of remote fragments arrive in the background, so the first estimate may be too low.
+        let total_rows = estimated_rows(node, table);
+        self.progress.update(|state| state.total_rows = total_rows);
         // This also locks the entry table.
         txn.lock_table(&entries.indexed, TableLock::Write).await?;
         let chunk = Chunk { txn: &txn, entries: &entries, fragment: FragmentRef { table: table.clone(), position } };
@@ -114,6 +135,7 @@ impl Build {
             let skipped = chunk.process(is_clearing, vec![key], LockWait::Wait).await?;
             costly_invariant!(skipped.is_empty(), "a lock request that waits skips no row");
             self.pass.skipped.pop();
+            self.progress.add_rows(1);
             return Ok(());
         }
         let after = self.pass.current.as_ref().and_then(|(_, after)| after.clone());
@@ -125,6 +147,7 @@ impl Build {
         let keys: Vec<Key> = run.rows.iter().map(|row| table.key_of(row)).collect();
         let last = keys.last().cloned();
         self.pass.skipped = chunk.process(is_clearing, keys, LockWait::SkipLocked).await?;
+        self.progress.add_rows(run.rows.len().saturating_sub(self.pass.skipped.len()) as u64);
         self.pass.current = Some((replica.fragment, last));
         self.pass.is_at_end = run.reaches_end;
         Ok(())
@@ -134,7 +157,9 @@ impl Build {
         let options = BranchOptions { isolation: Isolation::RepeatableRead, read_only: true, ..maintenance_options() };
         let txn = Txn::begin(node, options);
         let entries = self.entries(&txn)?;
-        let Some(difference) = compare::difference(&txn, &entries).await? else {
+        // Each attempt reads all rows, and then about as many entries.
+        self.progress.begin_phase(Phase::Compare.name(), 2 * estimated_rows(node, &entries.indexed));
+        let Some(difference) = compare::difference(&txn, &entries, &self.progress).await? else {
             self.enter(Phase::Complete);
             return Ok(());
         };
@@ -154,6 +179,10 @@ impl Build {
         tracing::info!(table = %entries.indexed.name, index = entries.name(), "built a global index");
         Ok(())
     }
+}
+
+fn estimated_rows(node: &NodeContext, table: &Table) -> u64 {
+    table.fragments.iter().map(|fragment| node.sites.statistics(table, fragment.id).rows).sum()
 }
 
 pub(super) fn state_command(entries: &EntryTable, state: GlobalIndexState) -> CatalogCommand {

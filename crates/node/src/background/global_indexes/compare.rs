@@ -5,18 +5,19 @@ use crate::transaction::Txn;
 use atoll_model::{EntryTable, Result, SqlType, Table};
 use atoll_ports::cluster::{FragmentRef, RowReads as _};
 use atoll_ports::digest::{Digest, write_canonical};
+use atoll_ports::progress::Progress;
 use atoll_ports::site::{KeyRange, ScanRequest};
 use futures::TryStreamExt as _;
 use std::sync::Arc;
 
 const SCAN_BATCH_ROWS: usize = 4096;
 
-/// Describes how the entries differ from the rows, if they do. `txn` must read one snapshot.
-pub(crate) async fn difference(txn: &Txn, entries: &EntryTable) -> Result<Option<String>> {
+/// Describes how the entries differ from the rows, if they do. `txn` must read one snapshot. `progress` counts both.
+pub(crate) async fn difference(txn: &Txn, entries: &EntryTable, progress: &Progress) -> Result<Option<String>> {
     let located = entries.stored.fragmentation_positions();
     let all_columns: Vec<usize> = (0..entries.stored.columns.len()).collect();
-    let expected = digest(txn, &entries.indexed, entries.positions(), &located).await?;
-    let stored = digest(txn, &entries.stored, &all_columns, &located).await?;
+    let expected = digest(txn, &entries.indexed, entries.positions(), &located, progress).await?;
+    let stored = digest(txn, &entries.stored, &all_columns, &located, progress).await?;
     if stored == expected {
         return Ok(None);
     }
@@ -29,7 +30,13 @@ pub(crate) async fn difference(txn: &Txn, entries: &EntryTable) -> Result<Option
 
 /// Returns the digest of some columns of a table. It omits the rows in which those at the offsets `located` have a
 /// NULL.
-async fn digest(txn: &Txn, table: &Arc<Table>, columns: &[usize], located: &[usize]) -> Result<Digest> {
+async fn digest(
+    txn: &Txn,
+    table: &Arc<Table>,
+    columns: &[usize],
+    located: &[usize],
+    progress: &Progress,
+) -> Result<Digest> {
     let types: Vec<&SqlType> = columns.iter().map(|position| &table.columns[*position].ty).collect();
     let mut digest = Digest::default();
     let mut canonical = vec![];
@@ -51,6 +58,7 @@ async fn digest(txn: &Txn, table: &Arc<Table>, columns: &[usize], located: &[usi
                     digest.add(&canonical);
                 }
             }
+            progress.add_rows(batch.num_rows() as u64);
             tokio::task::yield_now().await;
         }
     }

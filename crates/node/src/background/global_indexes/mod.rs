@@ -48,7 +48,7 @@ async fn advance_all(node: &Arc<NodeContext>, builds: &mut BTreeMap<RelationId, 
         let states = catalog.global_index_states();
         builds.retain(|id, build| states.get(id) == Some(&build.state));
         for (id, state) in states.iter().filter(|(_, state)| !state.is_complete) {
-            builds.entry(*id).or_insert_with(|| Build::new(*id, *state));
+            builds.entry(*id).or_insert_with(|| Build::new(node, *id, *state));
         }
         if builds.keys().all(|id| failed.contains(id)) {
             return outcome;

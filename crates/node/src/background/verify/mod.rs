@@ -18,6 +18,7 @@ use crate::transaction::Txn;
 use atoll_model::{Error, ErrorKind, Fragmentation, ParticipantId, RelationName, Result, SiteId, Table};
 use atoll_ports::cluster::{CatalogAccess as _, TableLock, TableLocks as _};
 use atoll_ports::join::join_all;
+use atoll_ports::progress::Progress;
 use atoll_ports::site::{BranchOptions, Isolation};
 use atoll_ports::verify::{Finding, FindingKind, Summary, VerifyEvent};
 use checked_replica::{SnapshotBranch, Snapshots, kind_of_failure};
@@ -166,7 +167,7 @@ impl<'t> Verifier<'t> {
         let table = self.table.clone();
         for global in &table.global_indexes {
             let Some(entries) = self.txn.global_index(&table, global.index) else { continue };
-            let (kind, detail) = match compare::difference(self.txn, &entries).await {
+            let (kind, detail) = match compare::difference(self.txn, &entries, &Progress::default()).await {
                 Ok(None) => continue,
                 Ok(Some(_)) if self.txn.global_index(&table, global.index).is_none() => continue,
                 Ok(Some(difference)) => (FindingKind::Drift, format!("{difference}; REINDEX builds it again")),

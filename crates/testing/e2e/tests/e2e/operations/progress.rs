@@ -1,7 +1,7 @@
 //! Tests of the view `atoll.progress`, and of the commands that it offers.
 
 use crate::transactions::schema_changes::{GATE, connect_online, while_paused};
-use atoll_e2e::cluster::Cluster;
+use atoll_e2e::cluster::{Cluster, SHARDED};
 use atoll_e2e::server::{Atoll, Server as _};
 use atoll_e2e::sql_helpers::{await_query_result, connect, expect_sql_error, rows, run};
 use atoll_e2e::wire::Client;
@@ -197,6 +197,31 @@ fn concurrent_index_build_counts_the_rows_of_each_phase() {
         let result = while_paused(node, &mut client, &sql, || await_query_result(&mut admin, counted, &[expected]));
         assert!(result.is_ok(), "{sql} should succeed");
     }
+}
+
+#[test]
+fn background_build_of_a_global_index_counts_its_rows() {
+    let cluster = Cluster::start(3);
+    let mut holder = connect(cluster.node(1));
+    run(&mut holder, &format!("CREATE TABLE t (id int PRIMARY KEY, n int) {SHARDED}; CREATE INDEX by_n ON t (n)"));
+    run(&mut holder, "INSERT INTO t SELECT g, g FROM generate_series(1, 10000) g");
+    run(&mut holder, "ANALYZE t");
+    let mut observers = [1, 2, 3].map(|node| connect(cluster.node(node)));
+    // A node fetches the sizes of remote fragments in the background.
+    for observer in &mut observers {
+        await_query_result(observer, "SELECT reltuples > 4000 FROM pg_class WHERE relname = 't'", &["t"]);
+    }
+    run(&mut holder, "ALTER INDEX by_n SET (global = true)");
+    // These rows are in all fragments, so the build waits for one even if it has already begun.
+    run(&mut holder, "BEGIN; SELECT id FROM t WHERE id % 50 = 0 FOR UPDATE");
+    let shown = "SELECT table_name, description, phase, rows_done BETWEEN 1 AND 9999, rows_total > 4000, \
+        rows_per_second > 0, cancel_command IS NULL FROM atoll.progress WHERE kind = 'index build'";
+    for observer in &mut observers {
+        await_query_result(observer, shown, &["t,global index \"by_n\",building index,t,t,t,t"]);
+    }
+    run(&mut holder, "COMMIT");
+    await_query_result(&mut holder, "SELECT state FROM atoll.global_indexes", &["ready"]);
+    await_query_result(&mut holder, shown, &[]);
 }
 
 #[test]

@@ -58,12 +58,12 @@ impl CopiedRows {
 mod tests {
     use super::*;
     use atoll_ports::group::Blob;
-    use atoll_ports::progress::RunningTasks;
+    use atoll_ports::progress::{RunningTasks, TaskKind};
 
     #[test]
     fn estimate_stays_within_the_current_fragment() {
         let tasks = RunningTasks::default();
-        let progress = tasks.start(String::new(), String::new());
+        let progress = tasks.start(TaskKind::Rebuild { group: String::new(), member: String::new() });
         let outline = |id| FragmentOutline { id: FragmentId(id), definition: String::new(), rows: 100, bytes: 8800 };
         let mut rows = CopiedRows::start(&progress, &[1, 2, 3].map(outline), Some(FragmentId(2)));
         for (bytes, next, expected) in [(3000, Some(2), 30), (90_000, Some(2), 100), (10, Some(3), 100), (1, None, 200)]

@@ -26,7 +26,7 @@ use atoll_model::{Error, ErrorKind, Result, SiteId, SqlType, Value, probes};
 use atoll_ports::cluster::Release;
 use atoll_ports::digest::whole_rows;
 use atoll_ports::group::{LogCommand, PhysicalRequest};
-use atoll_ports::progress::Progress;
+use atoll_ports::progress::{Progress, TaskKind};
 use atoll_ports::site::{Branch, BranchOptions, Isolation, KeyRange, Replica, RowChange, ScanRequest};
 use atoll_ports::task::delay_point;
 use atoll_protocol::group::{History, MemberRole};
@@ -71,7 +71,8 @@ pub(crate) async fn wait_until_resumed(driver: &Driver, id: SiteId) {
 }
 
 async fn copy_member(driver: &Driver, member: &Member, history: &History) -> Result<()> {
-    let progress = driver.setup.node.rebuilds.start(driver.name().to_owned(), member.name.clone());
+    let kind = TaskKind::Rebuild { group: driver.name().to_owned(), member: member.name.clone() };
+    let progress = driver.setup.node.rebuilds.start(kind);
     loop {
         progress.begin_phase("waiting for a donor", 0);
         let (donor, session) = driver.wait_until(choose_donor).await?;
