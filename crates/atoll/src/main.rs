@@ -117,7 +117,7 @@ atoll txn list\n  \
 atoll txn resolve atoll_00c0ffee00c0ffee_2-1_17 rollback\n\n\
 Exit codes: 0 success, 1 rejected by the server, 2 connection error.")]
     Txn(Box<txn::TxnArgs>),
-    /// Show a cluster's nodes, its coordinator, and where data is stored
+    /// Show a cluster's nodes, coordinator, sites and blocked sessions
     #[command(after_help = "Examples:\n  \
         atoll status\n  \
         atoll status postgres://atoll@db2:5433/atoll --format csv")]

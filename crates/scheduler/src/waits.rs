@@ -1,8 +1,8 @@
 //! Lets any layer report what a statement waits for, which `pg_stat_activity` then shows.
 //!
 //! The report goes to the [current owner](crate::current_owner), so the code that waits needs no argument for it.
-//! A statement of another node's session has no such owner, and is [hosted](host) instead.
 //! Outside a statement, it has no effect. Waits for locks are not reported here, but found in the wait-for graph.
+//! A statement of another node's session has no such owner, and is [hosted](host) instead.
 
 use crate::work::{Work, current_owner};
 use futures::FutureExt as _;

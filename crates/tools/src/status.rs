@@ -1,4 +1,4 @@
-//! `atoll status`: shows a cluster's nodes, its coordinator, its sites and its blocked sessions, from the server's system views.
+//! `atoll status`: shows a cluster's nodes, coordinator, sites and blocked sessions, from the server's system views.
 
 use std::process::ExitCode;
 

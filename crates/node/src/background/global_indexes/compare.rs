@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 const SCAN_BATCH_ROWS: usize = 4096;
 
-/// Describes how the entries differ from the rows, if they do. `txn` must read one snapshot. `progress` counts both.
+/// Describes how the entries differ from the rows, if they do, and counts both. `txn` must read one snapshot.
 pub(crate) async fn difference(txn: &Txn, entries: &EntryTable, progress: &Progress) -> Result<Option<String>> {
     let located = entries.stored.fragmentation_positions();
     let all_columns: Vec<usize> = (0..entries.stored.columns.len()).collect();
