@@ -245,6 +245,13 @@ pub trait SessionAccess: Send + Sync + fmt::Debug {
     fn mailbox(&self) -> &Mailbox;
     /// Returns the commands whose progress the session reports.
     fn commands(&self) -> &RunningCommands;
+    /// Returns the number of rows from which a change is large.
+    fn large_change_rows(&self) -> u64;
+    /// Applies `atoll.blocking_ddl` to a large change, during which the locks of earlier DDL remain.
+    ///
+    /// # Errors
+    /// `NotInPrerequisiteState` if they block the writers of a large table, and the setting is `error`.
+    fn check_large_change(&self) -> BoxFuture<'_, Result<()>>;
     /// Reports the progress of a query for as long as it exists.
     fn register_query(&self, query: Weak<dyn RunningQuery>);
     /// Returns the rows of `atoll.statements`.

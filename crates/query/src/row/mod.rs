@@ -52,6 +52,7 @@ pub use constant::{evaluate_constant, evaluate_for_column};
 pub use describe::{ClientRoutes, Explained, ExplainedCommand};
 pub use execution::locking_cursor::LockingCursor;
 pub use execution::query::query_rows;
+pub use execution::size_check::MIN_LARGE_CHANGE_ROWS;
 pub use execution::system_time::resolve_system_time;
 pub use explain::explain;
 pub use loading::bulk::BulkInsert;

@@ -3,20 +3,10 @@
 //! Invariant: a statement is checked before it locks the table against writers.
 
 use crate::ddl::{DdlStep, Validated};
-use crate::settings::{BLOCKING_DDL, ONLINE_DDL_THRESHOLD};
-use crate::statement::StatementContext;
-use atoll_model::{
-    Catalog, CatalogCommand, Error, ErrorKind, FragmentBounds, KeyEncoding, RelationName, Result, Table, probes,
-};
-use atoll_ports::join::join_all;
-use atoll_ports::session::Notice;
-use std::ops::Range;
+use crate::statement::{StatementContext, large_tables};
+use atoll_model::{Catalog, CatalogCommand, FragmentBounds, KeyEncoding, RelationName, Result};
 
-/// A wider row counts as several, so that a table of few large values is large too.
-const ROW_BYTES: u64 = 1024;
-
-/// Maximum number of fragments whose sizes are requested together.
-const CONCURRENT_REQUESTS: usize = 32;
+pub(super) use crate::statement::large_tables::{is_large, is_shared};
 
 /// Returns the table or partition whose rows a step reads while writers wait.
 pub(super) fn scanned_by(catalog: &Catalog, step: &DdlStep) -> Option<RelationName> {
@@ -78,43 +68,7 @@ pub(super) async fn check(cx: &StatementContext, scanned: &[RelationName]) -> Re
         }
         let detail = "Writers wait while the statement reads the existing rows, and then until its transaction ends.";
         let hint = "Most changes avoid this if they are the first use of the table in their transaction.";
-        if cx.settings().get(BLOCKING_DDL).is_ok_and(|value| value == "error") {
-            let message = format!("statement would block writes to large table \"{name}\"");
-            let hint = format!("{hint} To run the statement anyway, set {BLOCKING_DDL} to \"warn\".");
-            return Err(Error::new(ErrorKind::NotInPrerequisiteState, message).detail(detail).hint(hint));
-        }
-        let message = format!("statement blocks writes to large table \"{name}\"");
-        cx.notice(Notice::new("WARNING", "01000", message).hint(hint));
-        cx.view.session.flush_notices();
+        large_tables::report_blocking(cx, name, detail, hint)?;
     }
     Ok(())
-}
-
-/// Returns true if other sessions can write to a table.
-pub(super) fn is_shared(cx: &StatementContext, table: &Table) -> bool {
-    let committed = cx.shared.cluster.catalog();
-    committed.tables().contains_key(&table.id) && !committed.schemas().is_temporary(table.name.schema())
-}
-
-/// Returns true if the fragments at these positions have at least `atoll.online_ddl_threshold` rows.
-pub(super) async fn is_large(cx: &StatementContext, table: &Table, positions: Range<usize>) -> bool {
-    let setting: u64 = cx.settings().get(ONLINE_DDL_THRESHOLD).ok().and_then(|rows| rows.parse().ok()).unwrap_or(0);
-    let threshold = probes::threshold("schema change: rows of a large table", 0, setting);
-    let sites = cx.shared.cluster.sites();
-    let positions: Vec<usize> = positions.collect();
-    let mut rows = 0;
-    for chunk in positions.chunks(CONCURRENT_REQUESTS) {
-        if rows >= threshold {
-            break;
-        }
-        // The cached sizes lag behind a load.
-        let mut requests = Vec::with_capacity(chunk.len());
-        for position in chunk {
-            requests.push(sites.current_size(table, table.fragments[*position].id));
-        }
-        for size in join_all(requests).await.into_iter().flatten() {
-            rows += size.rows.max(size.bytes / ROW_BYTES);
-        }
-    }
-    rows >= threshold
 }

@@ -5,7 +5,7 @@
 use super::large_objects::LargeObjectStore;
 use super::locate::locate;
 use super::view::SessionView;
-use super::{StatementContext, audit, current_row};
+use super::{StatementContext, audit, current_row, large_tables};
 use crate::ddl::{self, Binder};
 use crate::settings::modes::READ_ONLY;
 use crate::{batch_plan, privileges, settings};
@@ -283,6 +283,14 @@ impl SessionAccess for SessionView {
 
     fn commands(&self) -> &RunningCommands {
         &self.session.commands
+    }
+
+    fn large_change_rows(&self) -> u64 {
+        large_tables::large_change_rows(&self.settings)
+    }
+
+    fn check_large_change(&self) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move { large_tables::check_large_change(&StatementContext::new(self.clone())).await })
     }
 
     fn register_query(&self, query: Weak<dyn RunningQuery>) {

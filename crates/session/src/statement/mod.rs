@@ -17,6 +17,7 @@ pub(crate) mod descriptors;
 pub(crate) mod execute;
 mod extension_script;
 pub(crate) mod large_objects;
+pub(crate) mod large_tables;
 mod locate;
 pub(crate) mod logged_changes;
 pub(crate) mod named;

@@ -76,6 +76,8 @@ pub(crate) struct SessionState {
     pub(crate) extension_script: ExtensionScript,
     /// The tables and IDs of the preparations that the transaction has begun, and must discard unless it commits them.
     pub(crate) preparations: RareMutex<Vec<(RelationId, u64)>>,
+    /// The latest transaction that was warned of a large change after its DDL.
+    pub(super) warned_transaction: RareMutex<Option<u64>>,
     /// The size of the messages that routines have raised since the client last received notices.
     pub(crate) raised_bytes: AtomicUsize,
     /// The sum of the self times that `track_functions` has measured.
@@ -126,6 +128,7 @@ impl SessionState {
             running_ddl: Mutex::default(),
             extension_script: ExtensionScript::default(),
             preparations: RareMutex::default(),
+            warned_transaction: RareMutex::default(),
             raised_bytes: AtomicUsize::new(0),
             tracked_micros: AtomicU64::new(0),
             notices: unsent,

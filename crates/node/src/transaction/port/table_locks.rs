@@ -1,6 +1,7 @@
 //! Implements [`TableLocks`]: locks on whole relations.
 
 use crate::cluster::term::wire::Access;
+use crate::concurrency::table_locks::{DDL_LOCK, is_ddl_lock};
 use crate::transaction::truncation::has_partition_gates;
 use crate::transaction::{Txn, lock_set, outcomes};
 use atoll_macros::dyn_async;
@@ -46,6 +47,15 @@ impl TableLocks for Txn {
             self.locker().wait_for_partitions(table, (0..table.fragments.len()).collect()).await?;
         }
         self.catalog_view().check_current(table).map_err(Error::before_any_effect)
+    }
+
+    fn tables_locked_by_ddl(&self) -> Vec<RelationId> {
+        if self.lock_set.mode(DDL_LOCK).is_none() {
+            return vec![];
+        }
+        let held = self.lock_set.table_locks.lock();
+        let exclusive = held.iter().filter(|guard| guard.lock == TableLock::Exclusive).map(|guard| guard.table);
+        exclusive.filter(|id| !is_ddl_lock(*id)).collect()
     }
 
     async fn lock_sequence(&self, sequence: RelationId) -> Result<()> {

@@ -47,6 +47,9 @@ pub trait TableLocks: Send + Sync {
     /// As [`Self::lock_table`].
     async fn lock_table_shared(&self, table: &Arc<Table>, lock: SharedLock, no_wait: bool) -> Result<()>;
 
+    /// Returns the relations that the transaction has locked exclusively, or none if it has run no DDL.
+    fn tables_locked_by_ddl(&self) -> Vec<RelationId>;
+
     /// Keeps ALTER SEQUENCE from moving the sequence to a new counter until the transaction ends.
     ///
     /// # Errors

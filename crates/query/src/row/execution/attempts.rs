@@ -8,6 +8,7 @@ use super::batch::{self, Parts, better_error};
 use super::overrun::{self, Watch};
 use super::progress::{self, QueryProgress};
 use super::recheck::{self, LatestVersions, MissedTables};
+use super::size_check::SizeCheck;
 use crate::row::bound::history;
 use crate::row::bound::plan::RowPlan;
 use crate::row::bound::program::Program;
@@ -230,11 +231,15 @@ pub(crate) async fn evaluate(
 ) -> Result<Outcome> {
     let evaluation = pin!(async {
         let cx = backend.context();
+        let mut size_check = SizeCheck::new(backend.plan());
         let mut execution = eval::Execution::new(&program.algebra, parameters, backend, environment)?;
         let mut count = 0;
         let mut rows = RowSpool::default();
         while max_rows.is_none_or(|limit| rows.len() < limit) && execution.advance().await? {
             count += 1;
+            if size_check.is_due(count) {
+                size_check.run(cx, count).await?;
+            }
             if program.algebra.output.is_some() {
                 rows.push(execution.values().cloned().collect(), cx)?;
             }

@@ -10,6 +10,7 @@ use super::identities::{Identities, NextValues};
 use super::lock_filter::LockFilter;
 use super::overrun::Watch;
 use super::recheck::{LARGE_ROWS, LatestVersions, MatchedRows, MissedTables, keeps_keys};
+use super::size_check::SizeCheck;
 use super::virtual_tables::{self, SystemTables};
 use crate::row::bound::choices::Choices;
 use crate::row::bound::plan::{RowPlan, WriteTiming};
@@ -55,6 +56,9 @@ pub(crate) struct TransactionBackend<'a> {
     cx: &'a RunContext,
     is_cursor: bool,
     changes: Vec<TableChanges>,
+    /// The number of changes so far, including those that have been written.
+    change_count: u64,
+    size_check: SizeCheck,
     /// The stored rows that the statement has changed, by the OID of their table, if it can meet them again.
     marked: SpillMap<RowId, Flags>,
     /// Present if the statement has routines or triggers, or if other statements wait for its writes.
@@ -111,6 +115,8 @@ impl<'a> TransactionBackend<'a> {
             cx,
             is_cursor,
             changes: plan.targets.iter().map(|table| TableChanges::needing(table, needed)).collect(),
+            change_count: 0,
+            size_check: SizeCheck::new(plan),
             marked: SpillMap::default(),
             frame: needs_frame.then(|| Frame::new(plan, cx)),
             locked_rows: None,
@@ -152,6 +158,10 @@ impl<'a> TransactionBackend<'a> {
         let mut backend = TransactionBackend::for_expressions(plan, cx);
         backend.identities = None;
         backend
+    }
+
+    pub(crate) fn plan(&self) -> &'a RowPlan {
+        self.plan
     }
 
     pub(crate) fn context(&self) -> &'a RunContext {
@@ -197,6 +207,10 @@ impl<'a> TransactionBackend<'a> {
     }
 
     async fn write(&mut self) -> Result<()> {
+        // The rows of a change in WITH do not pass the check in `attempts::evaluate`.
+        if self.size_check.is_due(self.change_count) {
+            self.size_check.run(self.cx, self.change_count).await?;
+        }
         let mut is_unchanged = !self.has_outdated_result;
         for table in &mut self.changes {
             is_unchanged &= table.lock(self.cx).await?;
@@ -277,6 +291,7 @@ impl<'a> TransactionBackend<'a> {
 
     fn change(&mut self, table: &algebra::Table, id: &RowId, assigned: Option<Vec<(usize, Value)>>) -> Result<()> {
         effort::add_steps(effort::ROW_CHANGE);
+        self.change_count += 1;
         let cx = self.cx;
         let old = self.conflicts.as_mut().map_or(Ok(None), |conflicts| conflicts.record_old_version(table, id, cx))?;
         let locked = self.locked_rows.as_mut().map_or(Ok(None), |rows| rows.take(table, id))?;
@@ -555,6 +570,7 @@ impl Writes for TransactionBackend<'_> {
 
     fn insert(&mut self, table: &algebra::Table, values: Vec<Datum>) -> Result<RowId> {
         effort::add_steps(effort::ROW_CHANGE);
+        self.change_count += 1;
         let row = self.plan.table(table)?.to_row(&values)?;
         self.plan.table(table)?.check_bounds(&row, &self.cx.interrupt)?;
         let cx = self.cx;

@@ -17,5 +17,6 @@ pub(super) mod progress;
 pub(super) mod query;
 mod recheck;
 pub(super) mod recursions;
+pub(super) mod size_check;
 pub(super) mod system_time;
 mod virtual_tables;

@@ -11,6 +11,7 @@ use crate::row::buffers::changes;
 use crate::row::execution::backend::TransactionBackend;
 use crate::row::execution::computed;
 use crate::row::execution::identities::Identities;
+use crate::row::execution::size_check::SizeCheck;
 use crate::row::state::context::RunContext;
 use crate::row::state::environment::StatementEnvironment;
 use crate::row::tables::constraints::Constraints;
@@ -56,6 +57,7 @@ pub struct BulkInsert {
     defaults: Vec<(usize, Expr)>,
     constraints: Constraints,
     rows: u64,
+    size_check: SizeCheck,
 }
 
 impl BulkInsert {
@@ -81,7 +83,8 @@ impl BulkInsert {
         let defaults = whole.visible.iter().copied().zip(values.iter().cloned());
         let defaults = defaults.filter(|(position, _)| !positions.contains(position)).collect();
         let types = positions.iter().map(|position| table.columns[*position].ty.clone()).collect();
-        Ok(BulkInsert { cx, plan, table: stored, positions, types, defaults, constraints, rows: 0 })
+        let size_check = SizeCheck::new(&insert);
+        Ok(BulkInsert { cx, plan, table: stored, positions, types, defaults, constraints, rows: 0, size_check })
     }
 
     /// Binds the server's `INSERT … DEFAULT VALUES` into a table.
@@ -188,6 +191,9 @@ impl BulkInsert {
         backend.abandon();
         completed?;
         self.rows += rows.len() as u64;
+        if self.size_check.is_due(self.rows) {
+            self.size_check.run(&self.cx, self.rows).await?;
+        }
         let changes = rows.into_iter().map(RowChange::Insert).collect();
         computed::write(&self.plan, &self.cx, table, changes, None).await
     }

@@ -384,6 +384,42 @@ fn blocking_statement_warns_first_or_fails() {
     run(&mut client, "BEGIN; CREATE TABLE own AS TABLE t; CREATE INDEX ON own (n); COMMIT");
 }
 
+#[test]
+fn large_change_after_ddl_warns_once_or_fails() {
+    let atoll = Atoll::start();
+    let mut client = connect(&atoll);
+    run(&mut client, "CREATE TABLE t (id int PRIMARY KEY, n int); CREATE TABLE small (n int)");
+    run(&mut client, "INSERT INTO t SELECT generate_series(1, 2000); SET atoll.online_ddl_threshold = 2000");
+    let alter = "BEGIN; ALTER TABLE t ADD cents bigint";
+    for _ in 0..2 {
+        run(&mut client, &format!("{alter}; UPDATE t SET cents = id; UPDATE t SET n = id"));
+        assert_eq!(client.notices(), ["statement blocks writes to large table \"t\""]);
+        run(&mut client, "SET atoll.blocking_ddl = error");
+        assert_eq!(expect_sql_error(&mut client, "DELETE FROM t").0, "55000");
+        run(&mut client, "ROLLBACK");
+    }
+
+    run(&mut client, "SET atoll.blocking_ddl = error");
+    for change in [
+        "UPDATE t SET cents = id",
+        "INSERT INTO small SELECT id FROM t",
+        "MERGE INTO t USING generate_series(1, 2000) i ON id = i WHEN MATCHED THEN UPDATE SET cents = i",
+        "WITH gone AS (DELETE FROM t RETURNING id) SELECT count(*) FROM gone",
+        "DO $$ BEGIN UPDATE t SET cents = id; END $$",
+    ] {
+        assert_eq!(expect_sql_error(&mut client, &format!("{alter}; {change}")).0, "55000", "{change}");
+        run(&mut client, "ROLLBACK");
+    }
+    for block in [
+        "ALTER TABLE t ADD cents bigint; UPDATE t SET cents = id WHERE id < 2000",
+        "ALTER TABLE small ADD m int; UPDATE t SET n = id",
+        "CREATE TABLE own AS TABLE t; ALTER TABLE own ADD m int; UPDATE own SET m = id",
+        "LOCK TABLE t; UPDATE t SET n = id",
+    ] {
+        run(&mut client, &format!("BEGIN; {block}; ROLLBACK"));
+    }
+}
+
 /// Side transactions would compute other values for each of these conversions.
 #[test]
 fn conversions_see_the_changes_of_their_block() {
