@@ -2,9 +2,15 @@
 //!
 //! Invariant: a statement is checked before it locks the table against writers.
 
-use crate::ddl::{DdlStep, Validated};
+use super::{data_steps, phase};
+use crate::ddl::{self, DdlStep, Validated};
 use crate::statement::{StatementContext, large_tables};
-use atoll_model::{Catalog, CatalogCommand, FragmentBounds, KeyEncoding, RelationName, Result};
+use atoll_model::{
+    Catalog, CatalogCommand, Column, FragmentBounds, KeyEncoding, RelationId, RelationName, Result, Table, TableChange,
+};
+use atoll_sql::syntax::build;
+use atoll_sql::syntax::tree::{Dml, ExprKind, Query};
+use std::sync::Arc;
 
 pub(super) use crate::statement::large_tables::{is_large, is_shared};
 
@@ -26,8 +32,8 @@ pub(super) fn scanned_by(catalog: &Catalog, step: &DdlStep) -> Option<RelationNa
         table.is_some_and(|id| catalog.logging().has_changefeed(id))
     };
     match step.command()? {
-        CatalogCommand::AlterTable { table, change: atoll_model::TableChange::CopyIndex { .. } } => Some(table.clone()),
-        CatalogCommand::AlterTable { table, change: atoll_model::TableChange::SetType(new) } => {
+        CatalogCommand::AlterTable { table, change: TableChange::CopyIndex { .. } } => Some(table.clone()),
+        CatalogCommand::AlterTable { table, change: TableChange::SetType(new) } => {
             catalog.table(table)?.widening_needs_scan(&new.name, &new.ty).then(|| table.clone())
         }
         CatalogCommand::DropFragment { name } => is_in_changefeed(name).then(|| name.clone()),
@@ -49,6 +55,59 @@ pub(super) fn scanned_by(catalog: &Catalog, step: &DdlStep) -> Option<RelationNa
         }
         _ => None,
     }
+}
+
+/// Returns the integer column that a step widens in place, with its table.
+pub(super) fn widened_by<'a>(catalog: &'a Catalog, step: &DdlStep) -> Option<(&'a Arc<Table>, &'a Column)> {
+    let CatalogCommand::AlterTable { table, change: TableChange::SetType(new) } = step.command()? else { return None };
+    let table = catalog.table(table)?;
+    let column = &table.columns[table.position_of(&new.name)?];
+    column.ty.is_narrower_integer_than(&new.ty).then_some((table, column))
+}
+
+/// Returns true if widening a column in place would be a large change. It rewrites the rows whose keys hold a limit of
+/// the narrow type, which is a common stand-in for "never" or "none".
+pub(super) async fn widening_is_large(cx: &StatementContext, table: &Table, column: &str) -> Result<bool> {
+    let id = table.id;
+    if cx.txn.tables_locked_by_ddl().contains(&id) {
+        return Box::pin(has_many_limits(cx, id, column)).await;
+    }
+    // A read would fix the statement's snapshot before it has waited for the writers.
+    phase::run(cx, |cx: StatementContext| async move { has_many_limits(&cx, id, column).await }).await
+}
+
+async fn has_many_limits(cx: &StatementContext, table: RelationId, name: &str) -> Result<bool> {
+    let catalog = cx.catalog();
+    let Some(table) = catalog.tables().get(&table) else { return Ok(false) };
+    let column = table.position_of(name).map(|position| &table.columns[position]);
+    let limits = column.filter(|own| table.widening_changes_keys(own)).and_then(|own| own.ty.integer_limits());
+    let Some([least, greatest]) = limits else { return Ok(false) };
+    let list = vec![build::integer(least), build::integer(greatest)];
+    let is_limit = ExprKind::InList { operand: Box::new(build::column(name)), list, negated: false };
+    let source = build::table(ddl::table_name(&catalog, &table.name));
+    let rows = build::select([build::integer(1)], source, Some(is_limit.into()));
+    let offset = Some(build::integer(large_tables::large_change_rows(cx.settings()) - 1));
+    let query = Dml::from(Query { offset, limit: Some(build::integer(1)), ..rows });
+    data_steps::finds_row(cx, &query, None).await
+}
+
+/// Like [`check`], for the steps of a statement that begins with `catalog`.
+pub(super) async fn check_steps(cx: &StatementContext, catalog: &Catalog, steps: &[&DdlStep]) -> Result<()> {
+    let mut scanned = vec![];
+    for step in steps {
+        scanned.extend(scanned_by(catalog, step));
+        let Some((table, column)) = widened_by(catalog, step) else { continue };
+        // Without such an index, the step counts as a scan, or its preparation has counted the rows.
+        let can_seek = table.index_starting_with(column.id).is_some();
+        if can_seek
+            && is_shared(cx, table)
+            && is_large(cx, table, 0..table.fragments.len()).await
+            && widening_is_large(cx, table, &column.name).await?
+        {
+            scanned.push(table.name.clone());
+        }
+    }
+    check(cx, &scanned).await
 }
 
 /// Applies `atoll.blocking_ddl` to the tables and partitions that the statement is about to read under their locks.

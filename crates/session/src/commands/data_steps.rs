@@ -90,7 +90,8 @@ pub(super) async fn finds_violation(
     read_progress::scan(cx, VALIDATING, names, Box::pin(finds_row(cx, query, owner))).await
 }
 
-async fn finds_row(cx: &StatementContext, query: &Dml, owner: Option<&str>) -> Result<bool> {
+/// Returns true if a query has a row. It can call routines only if it has an `owner` to run as.
+pub(super) async fn finds_row(cx: &StatementContext, query: &Dml, owner: Option<&str>) -> Result<bool> {
     let plan = bind(cx, query, &ddl::stored_path(cx.identity()), owner.is_none())?;
     let plan = row::authorize(&plan, Principal::Server)?;
     let as_owner = owner.map(|owner| cx.restricted_to(owner));

@@ -83,8 +83,8 @@ pub(super) async fn execute(cx: &StatementContext, bound: BoundDdl) -> Result<()
     let on_empty_table = steps.iter().position(DdlStep::ends_rekey).unwrap_or(0);
     let blocking_steps =
         steps.iter().enumerate().skip(on_empty_table).filter(|(position, _)| !enforced.contains(position));
-    let scanned: Vec<_> = blocking_steps.filter_map(|(_, step)| blocking::scanned_by(&initial_catalog, step)).collect();
-    Box::pin(blocking::check(cx, &scanned)).await?;
+    let blocking_steps: Vec<&DdlStep> = blocking_steps.map(|(_, step)| step).collect();
+    Box::pin(blocking::check_steps(cx, &initial_catalog, &blocking_steps)).await?;
     for position in &enforced {
         Box::pin(data_steps::check_enforced(cx, &steps[*position])).await?;
     }

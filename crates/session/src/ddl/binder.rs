@@ -36,6 +36,8 @@ pub(crate) struct Binder<'a> {
     pub(crate) is_upgraded: bool,
     /// True if the table of ATTACH PARTITION has no rows, so that its partition needs only one fragment.
     pub(crate) attaches_empty_table: bool,
+    /// The integer columns that ALTER TABLE converts, although it could widen them in place.
+    pub(crate) converted_columns: &'a [String],
 }
 
 impl<'a> Binder<'a> {
@@ -57,6 +59,7 @@ impl<'a> Binder<'a> {
             exact_types: false,
             is_upgraded: false,
             attaches_empty_table: false,
+            converted_columns: &[],
         }
     }
 

@@ -9,6 +9,7 @@ use super::kept_keys::have_same_type;
 use super::preparation::mentions;
 use super::rekey_plan::RekeyPlan;
 use super::task::{Task, Work};
+use crate::commands::blocking;
 use crate::ddl::{DdlStep, Validated};
 use atoll_model::{
     Catalog, CatalogCommand, Column, NewForeignKey, NewIndex, PartitionMember, ReferentialAction, Result, Table,
@@ -23,6 +24,18 @@ pub(super) struct Plan {
     pub(super) result: Catalog,
     /// Set if the rows get other keys or fragments.
     pub(super) rekey: Option<RekeyPlan>,
+}
+
+impl Plan {
+    /// Returns true if the switch reads no rows for any of the `steps`, which begin with `catalog`.
+    pub(super) fn covers(&self, catalog: &Catalog, steps: &[DdlStep]) -> bool {
+        steps.iter().enumerate().all(|(position, step)| {
+            let finds_table_empty = self.rekey.is_some() && step.command().is_some();
+            finds_table_empty
+                || self.tasks.iter().any(|task| task.steps.contains(&position))
+                || blocking::scanned_by(catalog, step).is_none()
+        })
+    }
 }
 
 /// Plans the steps of a statement that alters `table`. Neither that nor its catalog may have hidden parts.

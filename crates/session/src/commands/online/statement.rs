@@ -10,11 +10,11 @@ use crate::ddl::{self, Binder, BoundDdl, DdlStep};
 use crate::privileges;
 use crate::statement::StatementContext;
 use atoll_model::{
-    Catalog, CatalogCommand, Error, ErrorKind, PreparationStep, PreparedPart, RekeyStep, RelationId, Result, Table,
-    TableChange, probes,
+    Catalog, CatalogCommand, Error, ErrorKind, Footprint, PreparationStep, PreparedPart, RekeyStep, RelationId, Result,
+    Table, TableChange, probes,
 };
 use atoll_query::schema::Definitions;
-use atoll_sql::syntax::tree::{Statement, TableAction};
+use atoll_sql::syntax::tree::{ColumnAction, Statement, TableAction};
 use futures::future::BoxFuture;
 use std::sync::Arc;
 
@@ -32,8 +32,12 @@ pub(in crate::commands) async fn prepare(
     if moves_partitions(statement) || !blocking::is_shared(cx, &table) || table.leaderless().is_some() {
         return Ok(None);
     }
-    let change = Change { statement, text, table: table.id };
+    let mut change = Change { statement, text, table: table.id, converted: vec![] };
     change.check_privileges(cx)?;
+    if changes_types(statement) {
+        let Some(converted) = Box::pin(change.choose_conversions(cx, &table)).await? else { return Ok(None) };
+        change.converted = converted;
+    }
     if !change.should_prepare(cx, &table).await {
         return Ok(None);
     }
@@ -83,11 +87,21 @@ fn moves_partitions(statement: &Statement) -> bool {
     matches!(statement, Statement::AlterTable(alter) if alter.actions.iter().any(moves))
 }
 
+fn changes_types(statement: &Statement) -> bool {
+    let sets_type = |action: &TableAction| match action {
+        TableAction::AlterColumn { action, .. } => matches!(**action, ColumnAction::SetType { .. }),
+        _ => false,
+    };
+    matches!(statement, Statement::AlterTable(alter) if alter.actions.iter().any(sets_type))
+}
+
 /// A statement with the table that it alters.
 struct Change<'a> {
     statement: &'a Statement,
     text: &'a str,
     table: RelationId,
+    /// The integer columns that it converts instead of widening them in place.
+    converted: Vec<String>,
 }
 
 impl Change<'_> {
@@ -96,7 +110,8 @@ impl Change<'_> {
     }
 
     fn bind(&self, binder: &Binder<'_>) -> Result<BoundDdl> {
-        ddl::bind(self.statement, binder)?.ok_or_else(|| Error::internal("statement is not DDL"))
+        let binder = Binder { converted_columns: &self.converted, ..*binder };
+        ddl::bind(self.statement, &binder)?.ok_or_else(|| Error::internal("statement is not DDL"))
     }
 
     /// Binds, authorizes and plans the statement, as if the table had no hidden parts.
@@ -112,6 +127,56 @@ impl Change<'_> {
         let table = binder.catalog.tables().get(&self.table);
         let planned = table.and_then(|table| plan(binder.catalog, table, &bound.steps).ok());
         Ok((bound, planned))
+    }
+
+    /// Chooses the widened columns to convert. A conversion writes every row, but it can be prepared where a widening
+    /// in place would block. Returns `None` if the statement must rewrite many rows under its lock either way.
+    async fn choose_conversions(&self, cx: &StatementContext, table: &Arc<Table>) -> Result<Option<Vec<String>>> {
+        let widened = self.widened_columns(cx);
+        if widened.is_empty()
+            || !preparation::can_hide_parts(cx, table)
+            || !preparation::can_delegate(cx, table, Footprint::default())
+            || !blocking::is_large(cx, table, 0..table.fragments.len()).await
+        {
+            return Ok(Some(vec![]));
+        }
+        let mut required = vec![];
+        let mut optional = vec![];
+        for column in &widened {
+            if blocking::widening_is_large(cx, table, column).await? {
+                required.push(column.clone());
+            } else {
+                optional.push(column.clone());
+            }
+        }
+        // The cheapest choice comes first.
+        let mut choices = vec![required.clone()];
+        for column in optional {
+            choices.push([required.clone(), vec![column]].concat());
+        }
+        choices.push(widened);
+        for converted in choices {
+            let change = Change { converted, ..*self };
+            if change.covers_all_steps(cx) && (change.converted.is_empty() || change.should_prepare(cx, table).await) {
+                return Ok(Some(change.converted));
+            }
+        }
+        Ok(required.is_empty().then(Vec::new))
+    }
+
+    /// Returns the columns that the statement widens in place, unless a rekey copies their rows anyway.
+    fn widened_columns(&self, cx: &StatementContext) -> Vec<String> {
+        let planned = steps::with_exact_binder(cx, self.text, |binder| self.plan(binder));
+        let Ok((bound, Some(Plan { rekey: None, .. }))) = planned else { return vec![] };
+        let catalog = cx.catalog();
+        let widened = bound.steps.iter().filter_map(|step| blocking::widened_by(&catalog, step));
+        widened.map(|(_, column)| column.name.clone()).collect()
+    }
+
+    fn covers_all_steps(&self, cx: &StatementContext) -> bool {
+        let planned = steps::with_exact_binder(cx, self.text, |binder| self.plan(binder));
+        let Ok((bound, Some(planned))) = planned else { return false };
+        planned.covers(&cx.catalog(), &bound.steps)
     }
 
     async fn should_prepare(&self, cx: &StatementContext, table: &Arc<Table>) -> bool {

@@ -11,6 +11,7 @@ use atoll_sql::syntax::visit::{Visitor, walk_expr};
 /// Returns true if a column of a table in embedded sites can get a wider integer type in place.
 pub(super) fn is_possible(binder: &Binder<'_>, table: &Table, column: &Column) -> bool {
     binder.is_upgraded
+        && !binder.converted_columns.contains(&column.name)
         && table.leaderless().is_none()
         && !binder.catalog.topics().contains_key(&table.id)
         && !shares_bounds(binder.catalog, table, column)

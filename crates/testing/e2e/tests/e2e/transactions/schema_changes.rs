@@ -420,6 +420,42 @@ fn large_change_after_ddl_warns_once_or_fails() {
     }
 }
 
+#[test]
+fn widening_does_not_rewrite_many_rows_under_the_lock() {
+    let atoll = Atoll::start();
+    let mut client = connect(&atoll);
+    run(&mut client, "CREATE TABLE t (id int PRIMARY KEY, many int, few int, second smallint, UNIQUE (id, second))");
+    run(&mut client, "CREATE INDEX ON t (many); CREATE INDEX ON t (few)");
+    run(
+        &mut client,
+        "INSERT INTO t SELECT i, 2147483647, CASE WHEN i > 1 THEN 2147483647 END, -32768 \
+         FROM generate_series(1, 1000) i",
+    );
+    run(&mut client, "SET atoll.online_ddl_threshold = 1000; SET atoll.blocking_ddl = error");
+    // Nothing can be prepared once the block has written to the table or altered it.
+    for earlier in ["UPDATE t SET few = NULL WHERE id = 1", "ALTER TABLE t ADD extra int"] {
+        run(&mut client, &format!("BEGIN; {earlier}; ALTER TABLE t ALTER few TYPE bigint"));
+        assert_eq!(expect_sql_error(&mut client, "ALTER TABLE t ALTER many TYPE bigint").0, "55000");
+        run(&mut client, "ROLLBACK");
+        let block = format!("BEGIN; {earlier}; ALTER TABLE t ALTER many TYPE bigint");
+        assert_eq!(expect_sql_error(&mut client, &block).0, "55000");
+        run(&mut client, "ROLLBACK");
+    }
+
+    run(
+        &mut client,
+        "CREATE FUNCTION tell() RETURNS event_trigger LANGUAGE plpgsql AS $$ BEGIN RAISE NOTICE 'converted'; END $$; \
+         CREATE EVENT TRIGGER tell ON table_rewrite EXECUTE FUNCTION tell()",
+    );
+    for (column, expected) in [("few", &[][..]), ("many", &["converted"][..]), ("second", &["converted"][..])] {
+        run(&mut client, &format!("ALTER TABLE t ALTER {column} TYPE bigint"));
+        assert_eq!(client.notices(), expected, "{column}");
+    }
+    let count = "SELECT count(*), count(few) FROM t WHERE many = 2147483647 AND second = -32768";
+    assert_eq!(rows(&mut client, count), ["1000,999"]);
+    assert_eq!(verify_findings(&mut client, "VERIFY TABLE t"), [""; 0]);
+}
+
 /// Side transactions would compute other values for each of these conversions.
 #[test]
 fn conversions_see_the_changes_of_their_block() {
