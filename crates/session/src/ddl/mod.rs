@@ -42,6 +42,7 @@ pub(crate) use object::targets;
 pub(crate) use relations::create::create_table;
 pub(crate) use relations::import::{check_import, import_schema};
 pub(crate) use relations::partition_member::renewed_guards;
+pub(crate) use relations::widening::ignores_width;
 pub(crate) use services::consumer::consumer_definition;
 pub(crate) use steps::{BoundDdl, CatalogPreview, CopyRole, DdlStep, Validated};
 pub(crate) use table_parts::column::columns_from_query;

@@ -1,7 +1,7 @@
 //! Finds the steps of a bound statement that can be prepared.
 //!
-//! Invariant: a task reads only columns that the earlier steps of its statement have left unchanged, so it means the
-//! same for the committed table.
+//! Invariant: a task reads only columns that the earlier steps of its statement have left unchanged, or compares
+//! widened ones, so it means the same for the committed table.
 
 use super::column_fill::ColumnWork;
 use super::column_plan::{self, PlannedColumns};
@@ -10,7 +10,7 @@ use super::preparation::mentions;
 use super::rekey_plan::RekeyPlan;
 use super::task::{Task, Work};
 use crate::commands::blocking;
-use crate::ddl::{DdlStep, Validated};
+use crate::ddl::{self, DdlStep, Validated};
 use atoll_model::{
     Catalog, CatalogCommand, Column, NewForeignKey, NewIndex, PartitionMember, ReferentialAction, Result, Table,
     TableChange, choose_name,
@@ -148,7 +148,7 @@ impl Planner<'_> {
         let TableChange::AddForeignKey(new) = change else {
             let check = self.altered.checks.iter().find(|check| check.name == name)?;
             let work = Work::Constraint { change: Box::new(change.clone()), parent: None, member };
-            return self.reads_unchanged(&check.expression).then_some(work);
+            return self.has_same_result(&check.expression).then_some(work);
         };
         let stored = self.altered.foreign_keys.iter().find(|key| key.name == name)?;
         // An action would change rows, which no rollback of the statement could undo.
@@ -161,10 +161,10 @@ impl Planner<'_> {
         let trial = self.catalog.apply(&CatalogCommand::AlterTable { table: self.table.name.clone(), change: trial });
         let trial = trial.ok()?;
         let early = trial.tables().get(&self.table.id)?.foreign_keys.last()?;
-        let is_prepared = key.columns.iter().all(|column| self.is_unchanged(column))
+        let is_prepared = key.columns.iter().all(|column| self.compares_alike(column))
             && (early.parent, &early.parent_columns) == (stored.parent, &stored.parent_columns)
             && (stored.parent != self.table.id
-                || self.altered.column_names(&stored.parent_columns).iter().all(|column| self.is_unchanged(column)));
+                || self.altered.column_names(&stored.parent_columns).iter().all(|column| self.compares_alike(column)));
         let parent = Some((stored.parent, stored.parent_columns.clone()));
         is_prepared.then_some(Work::Constraint { change: Box::new(TableChange::AddForeignKey(key)), parent, member })
     }
@@ -177,11 +177,11 @@ impl Planner<'_> {
         }
         if let Some(check) = self.table.checks.iter().find(|check| check.name == name) {
             let work = Work::Validation { name: name.to_owned(), expression: Some(check.expression.clone()) };
-            return self.reads_unchanged(&check.expression).then_some(work);
+            return self.has_same_result(&check.expression).then_some(work);
         }
         let key = self.table.foreign_keys.iter().find(|key| key.name == name)?;
-        let is_unchanged = self.table.column_names(&key.columns).iter().all(|column| self.is_unchanged(column));
-        is_unchanged.then(|| Work::Validation { name: name.to_owned(), expression: None })
+        let is_prepared = self.table.column_names(&key.columns).iter().all(|column| self.compares_alike(column));
+        is_prepared.then(|| Work::Validation { name: name.to_owned(), expression: None })
     }
 
     /// Returns the changes of the table among some steps.
@@ -217,10 +217,34 @@ impl Planner<'_> {
         self.versions_of(name).is_some_and(|(old, new)| have_same_type(old, new))
     }
 
+    fn is_widened(&self, name: &str) -> bool {
+        self.versions_of(name).is_some_and(|(old, new)| new.is_widened_version_of(old))
+    }
+
+    /// Returns true if a foreign key finds the same rows for a column as it did before the statement.
+    fn compares_alike(&self, name: &str) -> bool {
+        self.is_unchanged(name) || self.is_widened(name)
+    }
+
+    /// Returns true if a condition has the result that it had before the statement.
+    fn has_same_result(&self, condition: &str) -> bool {
+        // A string that is compared with a column takes its type, and may not fit the narrow one.
+        let may_ignore_width = !condition.contains('\'') && !mentions(condition, self.table.name.as_str());
+        let ignores_change =
+            |name: &str| may_ignore_width && self.is_widened(name) && ddl::ignores_width(condition, name);
+        self.changed_inputs(condition).into_iter().all(ignores_change)
+    }
+
     fn reads_unchanged(&self, expression: &str) -> bool {
-        let visible = self.table.columns.iter().chain(&self.altered.columns).filter(|column| !column.hidden);
-        let mut changed = visible.filter(|column| !self.is_unchanged(&column.name));
+        self.changed_inputs(expression).is_empty()
+    }
+
+    /// Returns the changed columns that an expression may read.
+    fn changed_inputs(&self, expression: &str) -> Vec<&str> {
         // The table's name stands for the whole row.
-        !changed.any(|column| mentions(expression, &column.name) || mentions(expression, self.table.name.as_str()))
+        let reads_row = mentions(expression, self.table.name.as_str());
+        let visible = self.table.columns.iter().chain(&self.altered.columns).filter(|column| !column.hidden);
+        let names = visible.map(|column| column.name.as_str());
+        names.filter(|name| !self.is_unchanged(name) && (reads_row || mentions(expression, name))).collect()
     }
 }

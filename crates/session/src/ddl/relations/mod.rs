@@ -22,4 +22,4 @@ mod rebinding;
 mod replica_identity;
 pub(super) mod topic;
 pub(super) mod view;
-mod widening;
+pub(super) mod widening;

@@ -46,7 +46,7 @@ fn survives_widening(table: &Table, index: &Index, column: &Column) -> bool {
 
 /// Returns true if a stored expression uses an integer column only in comparisons, whose results are the same for all
 /// its widths.
-pub(super) fn ignores_width(expression: &str, column: &str) -> bool {
+pub(crate) fn ignores_width(expression: &str, column: &str) -> bool {
     let Ok(mut expression) = parse_expression(expression) else { return false };
     let mut search = OtherUses { column, is_found: false };
     search.expr(&mut expression);
