@@ -59,7 +59,7 @@ pub(crate) fn report_blocking(cx: &StatementContext, name: &RelationName, detail
     if refuses_blocking(cx.settings()) {
         let message = format!("statement would block writes to large table \"{name}\"");
         let hint = format!("{hint} To run the statement anyway, set {BLOCKING_DDL} to \"warn\".");
-        return Err(Error::new(ErrorKind::NotInPrerequisiteState, message).detail(detail.to_owned()).hint(hint));
+        return Err(Error::new(ErrorKind::NotInPrerequisiteState, message).detail(detail).hint(hint));
     }
     let message = format!("statement blocks writes to large table \"{name}\"");
     cx.notice(Notice::new("WARNING", "01000", message).hint(hint));

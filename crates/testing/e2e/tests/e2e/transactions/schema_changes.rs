@@ -424,7 +424,7 @@ fn large_change_after_ddl_warns_once_or_fails() {
 fn widening_does_not_rewrite_many_rows_under_the_lock() {
     let atoll = Atoll::start();
     let mut client = connect(&atoll);
-    run(&mut client, "CREATE TABLE t (id int PRIMARY KEY, many int, few int, second smallint, UNIQUE (id, second))");
+    run(&mut client, "CREATE TABLE t (id int PRIMARY KEY, many int, few int, minor smallint, UNIQUE (id, minor))");
     run(&mut client, "CREATE INDEX ON t (many); CREATE INDEX ON t (few)");
     run(
         &mut client,
@@ -447,11 +447,11 @@ fn widening_does_not_rewrite_many_rows_under_the_lock() {
         "CREATE FUNCTION tell() RETURNS event_trigger LANGUAGE plpgsql AS $$ BEGIN RAISE NOTICE 'converted'; END $$; \
          CREATE EVENT TRIGGER tell ON table_rewrite EXECUTE FUNCTION tell()",
     );
-    for (column, expected) in [("few", &[][..]), ("many", &["converted"][..]), ("second", &["converted"][..])] {
+    for (column, expected) in [("few", &[][..]), ("many", &["converted"][..]), ("minor", &["converted"][..])] {
         run(&mut client, &format!("ALTER TABLE t ALTER {column} TYPE bigint"));
         assert_eq!(client.notices(), expected, "{column}");
     }
-    let count = "SELECT count(*), count(few) FROM t WHERE many = 2147483647 AND second = -32768";
+    let count = "SELECT count(*), count(few) FROM t WHERE many = 2147483647 AND minor = -32768";
     assert_eq!(rows(&mut client, count), ["1000,999"]);
     assert_eq!(verify_findings(&mut client, "VERIFY TABLE t"), [""; 0]);
 }
