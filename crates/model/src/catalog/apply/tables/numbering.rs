@@ -103,7 +103,7 @@ fn copy_order(table: &mut Table, model: &Table, owner: Option<IndexId>) {
 pub(super) fn copy_index(catalog: &mut Catalog, table: &mut Table, from: &RelationName, id: IndexId) -> Result<()> {
     let source = catalog.table_named(from)?;
     let original = source.index(id).filter(|index| table.has_room_for(index));
-    let mut index = original.cloned().ok_or_else(|| unusable_number(table, id))?;
+    let mut index = original.map(Index::completed).ok_or_else(|| unusable_number(table, id))?;
     limits::check("columns in a table", table.columns.len() + index.hidden.len(), limits::MAX_COLUMNS + 1)?;
     if index.collated.is_none() {
         index.name = catalog.names.choose(&table.name, &index.name, "idx");

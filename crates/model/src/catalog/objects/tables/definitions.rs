@@ -529,7 +529,8 @@ pub enum TableChange {
     AddRowVersion(u32),
     /// Drops a declared fragment. The caller must validate the foreign keys that reference the table.
     DetachFragment(String),
-    /// Adds an index or a collated order of another table, with the same numbers. The caller must build it.
+    /// Adds an index or a collated order of another table, with the same numbers. It is valid, so the caller must
+    /// build it.
     CopyIndex {
         /// The other table.
         from: RelationName,

@@ -67,7 +67,20 @@ impl<C: Clone + PartialEq> IndexDefinition<C> {
     }
 }
 
+impl Index {
+    /// Returns a valid index with the same entries and hidden columns.
+    pub(crate) fn completed(&self) -> Index {
+        Index { invalid: false, removals: None, ..self.clone() }
+    }
+}
+
 impl Table {
+    /// Like [`Index::is_ready`], and also true for a collated order that the build of its owner is filling.
+    fn writers_add_entries(&self, index: &Index) -> bool {
+        let owner = self.declared_index_id(Some(index.id)).and_then(|id| self.index(id));
+        index.is_ready() || owner.is_some_and(|owner| owner.invalid && owner.is_ready())
+    }
+
     /// Returns true if no stored row has a value with this number.
     pub fn has_never_used_column(&self, id: ColumnId) -> bool {
         id.0 >= self.next_column || (self.skipped.columns.contains(&id) && self.position(id).is_none())
@@ -112,21 +125,32 @@ impl Table {
                         constraint: index.constraint,
                         definition: index.definition.clone(),
                         ..own.clone()
-                    } == *index
+                    } == index.completed()
             };
-            if index.invalid {
+            if index.invalid && self.preparation.is_some() {
                 return None;
             }
-            if source.index(index.id).is_some_and(is_same) {
+            // A running build may never visit the new rows, so they need their entries once writers add theirs. Before
+            // that they must have none, because no writer would remove them.
+            let needs_entries = self.writers_add_entries(index);
+            if needs_entries && source.index(index.id).is_some_and(is_same) {
                 continue;
             }
             if !source.has_room_for(index) {
                 return None;
             }
             absent_columns.extend(index.hidden.iter().map(|(column, _)| *column));
-            if self.partition_of_index(index).is_none_or(|partition| self.is_within(parent, partition)) {
-                missing.push(index.id);
+            let applies = self.partition_of_index(index).is_none_or(|partition| self.is_within(parent, partition));
+            if !needs_entries || !applies {
+                continue;
             }
+            // The build of a copy clears the pending flags. It cannot do that for a collated order, and does not
+            // compare the rows of different fragments meanwhile.
+            let spans_fragments = index.unique && !source.is_fragment_local(&index.columns);
+            if index.hidden_column(HiddenValue::Pending).is_some() && (index.collated.is_some() || spans_fragments) {
+                return None;
+            }
+            missing.push(index.id);
         }
         let row_version = self.row_version_position();
         let is_readable = |(position, column): (usize, &Column)| match source.position(column.id) {

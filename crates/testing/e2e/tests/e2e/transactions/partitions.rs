@@ -212,3 +212,29 @@ fn constraints_and_keys_spare_the_scan_of_an_attached_table() {
         run(client, "DROP TABLE child, parent");
     }
 }
+
+#[test]
+fn invalid_index_of_the_parent_needs_no_copy() {
+    // Sites sort the entries of the first index. The build of the second updates the rows.
+    for key in ["(1000 / n)", "share(n)"] {
+        let atoll = Atoll::start();
+        let client = &mut connect(&atoll);
+        run(client, &format!("{EVENTS}; CREATE TABLE old (LIKE events INCLUDING ALL); {LOAD}"));
+        run(
+            client,
+            "CREATE FUNCTION share(n int) RETURNS int IMMUTABLE LANGUAGE plpgsql AS 'BEGIN RETURN 1000 / n; END'",
+        );
+        let create = format!("CREATE INDEX CONCURRENTLY failed ON events ({key})");
+        assert_eq!(expect_sql_error(client, &create).0, "22012");
+        let loaded = fragments(client, "old");
+
+        run(client, ATTACH);
+        assert_has_fragments(client, "events", &loaded);
+        assert_eq!(rows(client, "SELECT indisvalid FROM pg_index WHERE indexrelid = 'failed'::regclass"), ["f"]);
+
+        run(client, "UPDATE events SET n = 101 - n WHERE id < 1000; DELETE FROM events WHERE n = 0");
+        run(client, "REINDEX INDEX CONCURRENTLY failed");
+        assert_eq!(rows(client, &format!("SELECT id FROM events WHERE {key} = 1000")), ["100"]);
+        assert_has_rows(client, "events");
+    }
+}
