@@ -383,6 +383,11 @@ pub(super) fn detach(
     }
     let target = preview.table_after(bound, &staging)?.1.clone();
     let is_transferred = partition_rows::can_detach(binder, table, position, &target);
+    if is_transferred {
+        // The subpartitions have other names by now.
+        let (_, renamed) = preview.table_after(bound, &table.name)?;
+        partition_rows::cancel_moves(renamed, &renamed.fragments[renamed.fragments.subtree(position)], bound);
+    }
     let steps = TransferSteps { first_locking: bound.steps.len(), transfer: bound.steps.len() };
     if is_transferred {
         let indexes = vec![];

@@ -34,14 +34,24 @@ fn allows_transfers(binder: &Binder<'_>, table: &Table) -> bool {
 }
 
 /// Returns true if there are fragments that store rows, and embedded sites serve all their replicas. An external
-/// database names the columns and indexes of its tables.
+/// database names the columns and indexes of its tables. The caller must [cancel their moves](cancel_moves).
 fn can_change_owner(catalog: &Catalog, fragments: &[Fragment]) -> bool {
     let is_ready = |own: &Fragment| {
         !own.lost
-            && own.all_replicas().eq(own.replicas.iter().copied())
+            && !own.has_stale_replicas()
+            && own.joining.values().all(|replica| replica.replaces.is_some())
             && own.replicas.iter().all(|site| catalog.sites().is_stored_embedded(*site))
     };
     fragments.iter().all(is_ready) && fragments.iter().any(|own| own.bounds.partition_key().is_none())
+}
+
+/// Appends the steps that cancel the moves of a table's `fragments`, which a transfer cannot take along. Any DDL does
+/// the same to a move between default groups.
+pub(super) fn cancel_moves(table: &Table, fragments: &[Fragment], bound: &mut BoundDdl) {
+    for moved in fragments.iter().filter(|own| !own.joining.is_empty()) {
+        bound.replace(CatalogCommand::CancelMove { table: table.name.clone(), fragment: moved.name.clone() });
+        bound.notice("00000", format!("canceling a move of a fragment of table \"{}\"", table.name));
+    }
 }
 
 /// A table that is about to become a partition.
@@ -72,6 +82,7 @@ impl Attachment<'_> {
         let first_step = bound.steps.len();
         let source = match table.indexes_missing_in(child, self.parent()).filter(|_| self.can_keep_fragments()) {
             Some(missing) => {
+                cancel_moves(child, &child.fragments, bound);
                 self.check_bounds(&child.name, bounds, bound);
                 self.copy_indexes(&child.name, missing, bound);
                 child.name.clone()

@@ -238,3 +238,31 @@ fn invalid_index_of_the_parent_needs_no_copy() {
         assert_has_rows(client, "events");
     }
 }
+
+#[test]
+fn attach_and_detach_cancel_the_move_of_their_fragment() {
+    let atoll = Atoll::start();
+    let client = &mut connect(&atoll);
+    run(client, "CREATE SITE first; CREATE SITE second; CREATE SITE third");
+    run(client, &format!("{EVENTS}; ALTER TABLE events ADD padding text"));
+    run(client, &format!("CREATE TABLE old (LIKE events INCLUDING ALL) WITH (sites = 'first'); {LOAD}"));
+    // A move takes about 20 seconds.
+    run(
+        client,
+        "INSERT INTO old (id, n, state, padding) SELECT g, 0, NULL, repeat(md5(g::text), 800) FROM generate_series(101, 900) g",
+    );
+    run(client, "ALTER CLUSTER SET copy_rate_limit = '1MB'");
+    let loaded = fragments(client, "old");
+    let replicas = format!("SELECT site, state FROM atoll.replicas WHERE fragment_id = {} ORDER BY 1", loaded[0]);
+
+    for (statement, target, owner) in [(ATTACH, "second", "events"), (DETACH, "third", "old")] {
+        run(client, &format!("MOVE FRAGMENT old TO {target} WITH (wait = false)"));
+        run(client, &format!("BEGIN; {statement}; ROLLBACK"));
+        assert_eq!(rows(client, &replicas), ["first,serving".to_owned(), format!("{target},joining")]);
+
+        run(client, statement);
+        assert_has_fragments(client, owner, &loaded);
+        assert_eq!(rows(client, &replicas), ["first,serving"]);
+        assert_eq!(rows(client, "SELECT count(*), sum(n) FROM old"), ["900,5050"]);
+    }
+}
