@@ -2,7 +2,7 @@
 
 use super::errors::unexpected_object;
 use super::tables::rebuild;
-use super::{comments, extensions, rename, sequences};
+use super::{comments, extensions, rename, sequences, views};
 use crate::{Catalog, NewSequence, ObjectCommand, ObjectId, RelationName, Result, Sequence};
 
 pub(super) fn apply_object_command(catalog: &mut Catalog, command: &ObjectCommand) -> Result<()> {
@@ -52,6 +52,7 @@ pub(super) fn apply_object_command(catalog: &mut Catalog, command: &ObjectComman
             extensions::set_dependency(catalog, &object, *extension, true);
             Ok(())
         }
+        ObjectCommand::ReplaceDependency { view, old, new } => views::replace_dependency(catalog, *view, *old, new),
         ObjectCommand::FinishRebuild { table, staging } => rebuild::finish_rebuild(catalog, table, staging),
     }
 }

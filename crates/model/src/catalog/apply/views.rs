@@ -49,6 +49,27 @@ pub(super) fn create_view(
     Ok(())
 }
 
+/// See [`ObjectCommand::ReplaceDependency`](crate::ObjectCommand::ReplaceDependency).
+pub(super) fn replace_dependency(
+    catalog: &mut Catalog,
+    view: RelationId,
+    old: Option<RelationId>,
+    new: &RelationName,
+) -> Result<()> {
+    let new = catalog.table_named(new)?.id;
+    let depends_on = if let Some(plain) = catalog.views.get_mut(&view) {
+        &mut Arc::make_mut(plain).depends_on
+    } else if let Some(materialized) = catalog.materialized.get_mut(&view) {
+        &mut Arc::make_mut(materialized).depends_on
+    } else {
+        return Err(Error::internal(format!("relation {} is not a view", view.0)));
+    };
+    depends_on.retain(|id| Some(*id) != old && *id != new);
+    depends_on.push(new);
+    depends_on.sort_unstable();
+    Ok(())
+}
+
 /// DROP VIEW
 pub(super) fn drop_view(catalog: &mut Catalog, name: &RelationName, cascade: bool) -> Result<()> {
     let view = match catalog.names.get(name) {

@@ -170,6 +170,15 @@ pub enum ObjectCommand {
         /// The extension.
         extension: RelationId,
     },
+    /// Records that a name in the query of a view or a materialized view now stands for another table, or its partition.
+    ReplaceDependency {
+        /// The view.
+        view: RelationId,
+        /// The table that the view no longer reads, if any.
+        old: Option<RelationId>,
+        /// The other table, which an earlier command of the statement may create.
+        new: RelationName,
+    },
 }
 
 /// The layout of a table after a rebuild.

@@ -32,13 +32,18 @@ struct Closure {
 
 impl Closure {
     fn of(binder: &Binder<'_>, targets: &[ObjectId]) -> Closure {
+        Closure::without(binder, targets, &[])
+    }
+
+    /// Leaves out the dependents that are `kept`, and what depends only on them.
+    fn without(binder: &Binder<'_>, targets: &[ObjectId], kept: &[ObjectId]) -> Closure {
         let catalog = binder.catalog;
         let mut automatic: BTreeSet<ObjectId> = targets.iter().cloned().collect();
         let mut pending: Vec<_> = targets.iter().rev().map(|target| (target.clone(), target.clone())).collect();
         let mut seen = BTreeSet::new();
         let mut found = vec![];
         while let Some((object, cause)) = pending.pop() {
-            if !seen.insert(object.clone()) {
+            if kept.contains(&object) || !seen.insert(object.clone()) {
                 continue;
             }
             for dependent in dependents::of(binder, &object).into_iter().rev() {
@@ -161,12 +166,18 @@ pub(crate) fn drop_column_members(
     drop_with_dependents(binder, &members, cascade, bound)
 }
 
-/// Drops what belongs to a fragment and its subpartitions, but not the fragments. Other dependents are an error.
-pub(crate) fn drop_members(binder: &Binder<'_>, fragment: ObjectId, bound: &mut BoundDdl) -> Result<()> {
-    // The fragment continues to exist as a table, and stays in its extension.
-    let binder = &Binder { script_of: extension_of(binder.catalog, &fragment).or(binder.script_of), ..*binder };
-    let targets = [fragment];
-    let mut closure = Closure::of(binder, &targets);
+/// Drops a table that becomes a partition. Of a partition that becomes a table, drops what belongs to it and to its
+/// subpartitions, but not the fragments. Other dependents than those that are `kept` are an error.
+pub(crate) fn drop_replaced(
+    binder: &Binder<'_>,
+    relation: ObjectId,
+    kept: &[ObjectId],
+    bound: &mut BoundDdl,
+) -> Result<()> {
+    // The relation continues to exist, and stays in its extension.
+    let binder = &Binder { script_of: extension_of(binder.catalog, &relation).or(binder.script_of), ..*binder };
+    let targets = [relation];
+    let mut closure = Closure::without(binder, &targets, kept);
     if !closure.cascaded.is_empty() {
         return Err(has_dependents(binder, &targets, &closure));
     }

@@ -18,6 +18,7 @@ mod partition;
 pub(super) mod partition_member;
 mod partition_not_null;
 mod partition_rows;
+mod partition_views;
 mod rebinding;
 mod replica_identity;
 pub(super) mod topic;

@@ -2,11 +2,11 @@
 //! [rows](super::partition_rows) to it, and drop the old one.
 //!
 //! Invariant: the rows, indexes, constraints and triggers of the partition survive, and no event trigger sees them
-//! dropped or created. It must have no other dependents.
+//! dropped or created. Apart from [views](super::partition_views), it must have no other dependents.
 
 use super::copied_members::{Rows, add_members, copy_trigger, declaration};
 use super::partition_rows::{self, Attachment, TransferSteps};
-use super::{alter_constraint, carry_over, partition_member, partition_not_null, replica_identity};
+use super::{alter_constraint, carry_over, partition_member, partition_not_null, partition_views, replica_identity};
 use crate::ddl::admin::cascade;
 use crate::ddl::clauses::validation;
 use crate::ddl::names::{column_names, wrong_kind};
@@ -106,11 +106,11 @@ pub(super) fn attach(
             bound.object(ObjectCommand::DisownSequence(sequence.name.clone()));
         }
     }
-    // The table continues to exist as a partition, and stays in its extension.
-    let script_of = catalog.objects().membership(&object).map(|member| member.extension).or(binder.script_of);
-    let filled = Binder { script_of, ..preview.after(bound)? };
+    let views = partition_views::of(binder, child, None);
+    partition_views::attach(&views, child, table, bound);
+    let filled = preview.after(bound)?;
     bound
-        .replacing(|bound| cascade::drop_with_dependents(&filled, std::slice::from_ref(&object), false, bound))
+        .replacing(|bound| cascade::drop_replaced(&filled, object, &views, bound))
         .map_err(|error| with_dependents("attach", &name, error))?;
     bound.object(ObjectCommand::Rename {
         object: ObjectId::Fragment(table.id, staging.to_string()),
@@ -143,6 +143,7 @@ pub(super) fn attach(
             alter_constraint::skip_validation(first, bound);
         }
     }
+    partition_views::check(binder, &preview.after(bound)?, &views, &name)?;
     if let Some((steps, source)) = transfer {
         steps.carry_indexes(catalog, &source, target, &indexes, bound);
     }
@@ -349,7 +350,8 @@ pub(super) fn detach(
         return Err(wrong_kind(&table.name, "table"));
     }
     check_can_copy(catalog, table)?;
-    cascade::drop_members(binder, object.clone(), &mut BoundDdl::empty(bound.tag))
+    let views = partition_views::of(binder, table, Some(position));
+    cascade::drop_replaced(binder, object.clone(), &views, &mut BoundDdl::empty(bound.tag))
         .map_err(|error| with_dependents("detach", &name, error))?;
     let bounds = table.partition_bounds(Some(position));
     let is_checked_first = |child: &Table, key: &ForeignKey| {
@@ -401,7 +403,7 @@ pub(super) fn detach(
         });
     }
     let emptied = preview.after(bound)?;
-    bound.replacing(|bound| cascade::drop_members(&emptied, object, bound))?;
+    bound.replacing(|bound| cascade::drop_replaced(&emptied, object, &views, bound))?;
     let change = TableChange::DetachFragment(name.to_string());
     bound.replace(CatalogCommand::AlterTable { table: table.name.clone(), change });
     let remaining = preview.after(bound)?.catalog;
@@ -434,6 +436,8 @@ pub(super) fn detach(
     let indexes = add_members(&preview.after(bound)?, table, applies, &name, None, Rows::Kept, bound)?;
     let (after, detached) = preview.table_after(bound, &name)?;
     carry_over::annotations(catalog, after.catalog, table, detached, &name, bound);
+    partition_views::check(binder, &after, &views, &name)?;
+    partition_views::detach(&after, &views, table, detached, bound);
     if is_transferred {
         steps.carry_indexes(catalog, table, &target, &indexes, bound);
     }
