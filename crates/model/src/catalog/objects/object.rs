@@ -170,7 +170,7 @@ pub enum ObjectCommand {
         /// The extension.
         extension: RelationId,
     },
-    /// Records that a name in the query of a view or a materialized view now stands for another table, or its partition.
+    /// Records that a name in a plain or materialized view now stands for another table, or for its partition.
     ReplaceDependency {
         /// The view.
         view: RelationId,

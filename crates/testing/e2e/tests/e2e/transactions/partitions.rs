@@ -216,13 +216,13 @@ fn constraints_and_keys_spare_the_scan_of_an_attached_table() {
 #[test]
 fn invalid_index_of_the_parent_needs_no_copy() {
     // Sites sort the entries of the first index. The build of the second updates the rows.
-    for key in ["(1000 / n)", "share(n)"] {
+    for key in ["(1000 / n)", "ratio(n)"] {
         let atoll = Atoll::start();
         let client = &mut connect(&atoll);
         run(client, &format!("{EVENTS}; CREATE TABLE old (LIKE events INCLUDING ALL); {LOAD}"));
         run(
             client,
-            "CREATE FUNCTION share(n int) RETURNS int IMMUTABLE LANGUAGE plpgsql AS 'BEGIN RETURN 1000 / n; END'",
+            "CREATE FUNCTION ratio(n int) RETURNS int IMMUTABLE LANGUAGE plpgsql AS 'BEGIN RETURN 1000 / n; END'",
         );
         let create = format!("CREATE INDEX CONCURRENTLY failed ON events ({key})");
         assert_eq!(expect_sql_error(client, &create).0, "22012");
@@ -249,7 +249,8 @@ fn attach_and_detach_cancel_the_move_of_their_fragment() {
     // A move takes about 20 seconds.
     run(
         client,
-        "INSERT INTO old (id, n, state, padding) SELECT g, 0, NULL, repeat(md5(g::text), 800) FROM generate_series(101, 900) g",
+        "INSERT INTO old (id, n, state, padding)
+         SELECT g, 0, NULL, repeat(md5(g::text), 800) FROM generate_series(101, 900) g",
     );
     run(client, "ALTER CLUSTER SET copy_rate_limit = '1MB'");
     let loaded = fragments(client, "old");
