@@ -147,6 +147,11 @@ impl Compactions {
         self.trees.lock().get(keyspace).cloned()
     }
 
+    /// Returns the registered trees and their directories.
+    pub(super) fn trees(&self) -> Vec<(AnyTree, PathBuf)> {
+        self.trees.lock().values().cloned().collect()
+    }
+
     /// Makes all compactions run at full speed from now on.
     pub(super) fn hurry(&self) {
         self.must_hurry.store(true, Ordering::Relaxed);

@@ -83,6 +83,7 @@ mod unsorted;
 mod value;
 mod versioning;
 mod view;
+mod writeback;
 mod writes;
 
 pub use atoll_scheduler::Priority;

@@ -46,6 +46,7 @@ use super::tree_version::TreeVersions;
 use super::txn::{Txn, TxnOptions};
 use super::undo::{self, UndoLog};
 use super::view::View;
+use super::writeback::Writeback;
 use super::writes::WriteLimits;
 use crate::disk_space::available_space;
 use crate::error::{DAMAGE_HINT, io_error};
@@ -80,6 +81,7 @@ pub struct Store {
     shrink_cache: OnceLock<Box<dyn Fn(i64) + Send + Sync>>,
     pub(super) purge_locks: PurgeLocks,
     cleaner: Cleaner,
+    writeback: Writeback,
     log: NodeLog,
     free_space: FreeSpace,
 }
@@ -168,6 +170,7 @@ impl Store {
                 move || committer.run(&shared)
             })
             .map_err(|e| Error::new(ErrorKind::Io, format!("could not start the committer thread: {e}")))?;
+        let writeback = Writeback::start(shared.compactions.clone());
         Ok(Store {
             shared,
             opened_at,
@@ -176,6 +179,7 @@ impl Store {
             shrink_cache: OnceLock::new(),
             purge_locks: PurgeLocks::default(),
             cleaner: Cleaner::default(),
+            writeback,
             free_space: FreeSpace::default(),
             log,
         })
@@ -451,6 +455,7 @@ impl Store {
     /// The error that had made the store stop accepting writes, if any.
     pub fn close(&self) -> Result<()> {
         self.cleaner.stop(&self.shared);
+        self.writeback.stop();
         self.log.close();
         self.shared.queue.lock().closing = true;
         self.shared.wake.notify_all();
