@@ -82,6 +82,11 @@ impl Space {
         delay.inspect(|_| probes::rare("store: a writer is slowed for a crowded tree"))
     }
 
+    /// Returns true if a large commit would probably have to wait for a compaction.
+    pub fn is_crowded(&self) -> bool {
+        self.count_level_0_runs() > MAX_L0_RUNS_FOR_WRITERS
+    }
+
     fn count_level_0_runs(&self) -> usize {
         let runs = self.keyspace.tree.l0_run_count();
         self.level_0_runs.store(runs, Ordering::Relaxed);
@@ -169,7 +174,9 @@ mod tests {
         }
         space.count_level_0_runs();
         assert_eq!(space.write_delay(2000), Some(2 * MIN_DELAY));
+        assert!(space.is_crowded());
         space.keyspace.major_compact()?;
+        assert!(!space.is_crowded());
         assert_eq!(space.write_delay(2000), None);
         Ok(())
     }

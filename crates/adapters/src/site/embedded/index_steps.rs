@@ -7,8 +7,9 @@ use super::{EmbeddedBranch, wait_for_compaction};
 use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, IndexId, Result, probes};
 use atoll_ports::site::{IndexStep, IndexStepResult, IndexSteps, Replica};
-use atoll_storage::TxnOptions;
 use atoll_storage::rows::{EntrySort, IndexBuild, ScannedRows};
+use atoll_storage::{Space, TxnOptions};
+use std::time::Duration;
 
 /// The number of rows that one step reads.
 const STEP_ROWS: usize = 1 << 16;
@@ -16,8 +17,9 @@ const STEP_ROWS: usize = 1 << 16;
 /// The size of a batch of sorted entries.
 const BATCH_BYTES: usize = 1 << 20;
 
-/// The size of a batch that slows a merge as much as one written row does, while compaction is behind.
-const BYTES_PER_DELAYED_ROW: usize = 256;
+/// The interval at which a merge checks whether compaction has caught up, and the most checks.
+const ROOM_INTERVAL: Duration = Duration::from_millis(20);
+const MAX_ROOM_CHECKS: usize = 500;
 
 #[dyn_async]
 impl IndexSteps for EmbeddedBranch {
@@ -36,8 +38,8 @@ impl EmbeddedBranch {
         let earlier = self.index_build.lock().take();
         let mut work = match step {
             IndexStep::Merge { entries, waits } => {
-                if let Some(delay) = space.write_delay(entries.0.len() / BYTES_PER_DELAYED_ROW) {
-                    wait_for_compaction(delay).await;
+                if !context.txn.has_locks() {
+                    wait_for_room(&space).await;
                 }
                 let merged = codec.merge_entries(context, index.0, &entries.0, *waits).await?;
                 let rows = merged.entries as u64;
@@ -65,6 +67,13 @@ impl EmbeddedBranch {
             *self.index_build.lock() = Some(Box::new(RunningBuild { target, work }));
         }
         Ok(result)
+    }
+}
+
+/// Waits while compaction is behind. The commit would otherwise do that, and keep the writers of its entries waiting.
+async fn wait_for_room(space: &Space) {
+    for _ in (0..MAX_ROOM_CHECKS).take_while(|_| space.is_crowded()) {
+        wait_for_compaction(ROOM_INTERVAL).await;
     }
 }
 

@@ -32,8 +32,11 @@ const CONCURRENT_SITES: usize = 4;
 const FIRST_CHUNK_BATCHES: usize = 4;
 const MAX_CHUNK_BATCHES: usize = 16;
 
-/// The time for which the transaction of a chunk should hold its locks. Only writers of its entries wait for it.
-const CHUNK_DURATION: Duration = Duration::from_millis(800);
+/// The time for which a chunk should merge under its locks. Only writers of its entries wait for that and its commit.
+///
+/// The commit does not count, because it is slowest while compaction is behind. Smaller chunks would then add even
+/// more files.
+const MERGE_DURATION: Duration = Duration::from_millis(400);
 
 /// The number of times that the work on a replica starts, if failovers or other DDL interrupt it.
 const MAX_ATTEMPTS: usize = 3;
@@ -179,29 +182,30 @@ impl Fill<'_> {
         let mut batches = FIRST_CHUNK_BATCHES.min(max_batches);
         let mut chunk = read_chunk(&sorter, &replica, tree, batches).await?;
         while !chunk.batches.is_empty() {
-            let started_at = Instant::now();
             let count = if chunk.is_last { 0 } else { batches };
             let merge = self.merge_chunk(&table, tree, chunk.batches);
-            let (is_current, next) = try_join(merge, read_chunk(&sorter, &replica, tree, count)).await?;
-            if !is_current {
+            let (elapsed, next) = try_join(merge, read_chunk(&sorter, &replica, tree, count)).await?;
+            let Some(elapsed) = elapsed else {
                 return Err(Error::new(
                     ErrorKind::SerializationFailure,
                     format!("table \"{}\" has changed while its index was built", table.name),
                 ));
-            }
-            chunk = next;
-            batches = match started_at.elapsed() {
-                elapsed if elapsed > CHUNK_DURATION => batches.div_ceil(2),
-                elapsed if elapsed < CHUNK_DURATION / 2 => max_batches.min(2 * batches),
-                _ => batches,
             };
+            chunk = next;
+            if elapsed > MERGE_DURATION {
+                batches = batches.div_ceil(2);
+            } else if elapsed < MERGE_DURATION / 2 {
+                batches = max_batches.min(2 * batches);
+            }
         }
         Ok(true)
     }
 
-    /// Merges batches that were sorted under the definition `sorted`. Returns false if they no longer fit the table.
-    async fn merge_chunk(self, sorted: &Table, tree: Tree, mut batches: Vec<Blob>) -> Result<bool> {
+    /// Merges batches that were sorted under the definition `sorted`. Returns the longest time that a transaction
+    /// has merged under locks, or `None` if the batches no longer fit the table.
+    async fn merge_chunk(self, sorted: &Table, tree: Tree, mut batches: Vec<Blob>) -> Result<Option<Duration>> {
         let mut waits = false;
+        let mut longest = Duration::ZERO;
         while !batches.is_empty() {
             let remaining = batches.as_slice();
             let merge = |cx: StatementContext| async move {
@@ -210,23 +214,28 @@ impl Fill<'_> {
                 let Some(replica) = replica else { return Ok(None) };
                 let mut merged = 0;
                 let mut skipped = Vec::new();
+                let mut locked_at = None;
                 for (nth, batch) in remaining.iter().enumerate() {
                     let step = IndexStep::Merge { entries: batch.clone(), waits: waits && nth == 0 };
                     let result = cx.txn.index_step(&replica, tree.index, &step).await?;
+                    // The first step may have waited without any lock.
+                    locked_at.get_or_insert_with(Instant::now);
                     merged += result.rows;
                     if !result.entries.0.is_empty() {
                         skipped.push(result.entries);
                     }
                 }
+                let elapsed = locked_at.map_or(Duration::ZERO, |at| at.elapsed());
                 delay_point("index build: between the merge of a chunk and its commit").await;
-                Ok(Some((merged, skipped)))
+                Ok(Some((merged, skipped, elapsed)))
             };
-            let Some((merged, skipped)) = phase::run(self.cx, merge).await? else { return Ok(false) };
+            let Some((merged, skipped, elapsed)) = phase::run(self.cx, merge).await? else { return Ok(None) };
+            longest = longest.max(elapsed);
             self.progress.add_rows(merged / 2);
             batches = skipped;
             waits = true;
         }
-        Ok(true)
+        Ok(Some(longest))
     }
 }
 
