@@ -12,12 +12,14 @@ use std::time::{Duration, Instant};
 const ENTRIES_PER_CHECK: u32 = 64;
 /// The time for which a thread may wait for other threads, as a multiple of its work.
 const MAX_WAIT_FACTOR: u32 = 15;
+/// The same for work that others wait for.
+const MAX_URGENT_WAIT_FACTOR: u32 = 4;
 /// The least work between two rests.
 const MIN_STEP: Duration = Duration::from_millis(10);
 /// The most work for which a thread rests. A step may have been long only because it waited.
 const MAX_STEP: Duration = Duration::from_millis(250);
 
-/// Decides whether a purge or a load gives way to other work. By default it does not, because others wait for it.
+/// Decides whether a purge or a load gives way to other work. By default it only yields, because others wait for it.
 #[derive(Clone, Default)]
 pub struct Priority(Option<Arc<dyn Fn() -> bool + Send + Sync>>);
 
@@ -50,6 +52,7 @@ pub struct BulkThread {
     resumed_at: Instant,
     since_last_rest: Duration,
     yields: Yields,
+    urgent_yields: Yields,
     _slices: Option<LongSlices>,
 }
 
@@ -62,17 +65,28 @@ impl BulkThread {
             resumed_at: Instant::now(),
             since_last_rest: Duration::ZERO,
             yields: Yields::new(MAX_WAIT_FACTOR),
+            urgent_yields: Yields::new(MAX_URGENT_WAIT_FACTOR),
             _slices: load::is_started().then(LongSlices::request).flatten(),
         }
     }
 
-    /// Records the work on one entry, and occasionally [gives way](BulkThread::give_way) if the priority is low.
+    /// Records the work on one entry. Occasionally it [gives way](BulkThread::give_way) if the priority is low, and
+    /// otherwise [yields](BulkThread::yield_to_short_work).
     #[inline]
     pub fn step(&mut self, priority: &Priority) {
         self.entries = self.entries.wrapping_add(1);
-        if self.entries.is_multiple_of(ENTRIES_PER_CHECK) && priority.is_low() {
-            self.give_way();
+        if !self.entries.is_multiple_of(ENTRIES_PER_CHECK) {
+            return;
         }
+        if priority.is_low() { self.give_way() } else { self.yield_to_short_work() }
+    }
+
+    /// Lets waiting threads run while there is short work, but never rests. A thread that did not even yield would
+    /// keep a waking one waiting for its whole time slice.
+    pub fn yield_to_short_work(&mut self) {
+        let now = Instant::now();
+        let worked = now - self.resumed_at;
+        self.resumed_at = if load::has_short_work(now) { self.urgent_yields.yield_after(worked, now) } else { now };
     }
 
     /// Lets waiting threads run, and rests if short work is held up. The caller must hold no lock that they need.

@@ -35,6 +35,9 @@ pub(super) const MAX_PACED_L0_RUNS: usize = 6;
 /// The same number for a tree into which loads of low priority are going. They stop adding runs below it.
 pub(super) const MAX_PACED_L0_RUNS_OF_LOADS: usize = 13;
 
+/// The number of runs above which compactions do not even yield, because small commits will soon be slowed.
+const MAX_L0_RUNS_FOR_YIELDS: usize = 16;
+
 /// The time after such a load during which it accounts for the runs of its tree.
 const LOAD_PERIOD: Duration = Duration::from_secs(10);
 
@@ -165,6 +168,22 @@ impl Compactions {
             && !self.map_purged(keyspace, |range| range.priority.is_low()).contains(&false)
             && self.tree(keyspace).is_some_and(|(tree, _)| tree.l0_run_count() <= self.max_paced_runs(keyspace))
     }
+
+    fn pace(&self, keyspace: &str) -> Pace {
+        if self.may_pause(keyspace) {
+            return Pace::Pausing;
+        }
+        let is_crowded = self.tree(keyspace).is_some_and(|(tree, _)| tree.l0_run_count() > MAX_L0_RUNS_FOR_YIELDS);
+        if is_crowded { Pace::Full } else { Pace::Yielding }
+    }
+}
+
+/// How far a compaction gives way to short work.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Pace {
+    Pausing,
+    Yielding,
+    Full,
 }
 
 struct FilterFactory {
@@ -185,7 +204,7 @@ impl Factory for FilterFactory {
             entries: 0,
             started_at: SystemTime::UNIX_EPOCH + clock::since_epoch(),
             checked_at: Instant::now(),
-            may_pause: false,
+            pace: Pace::Yielding,
             thread: BulkThread::enter(),
             discarded: Vec::new(),
             _running: self.all.0.upgrade().map(|all| Arc::downgrade(&all.running)),
@@ -202,7 +221,7 @@ struct Compaction {
     entries: u64,
     started_at: SystemTime,
     checked_at: Instant,
-    may_pause: bool,
+    pace: Pace,
     thread: BulkThread,
     /// A range may stay here after its purge, because the compaction's input has no later writes.
     discarded: Vec<KeyBounds>,
@@ -226,13 +245,13 @@ impl CompactionFilter for Compaction {
         }
         if self.checked_at.elapsed() >= STEP {
             self.checked_at = Instant::now();
-            self.may_pause = self.all.upgrade().is_some_and(|all| all.may_pause(&self.keyspace));
+            self.pace = self.all.upgrade().map_or(Pace::Full, |all| all.pace(&self.keyspace));
             self.update_discarded();
         }
-        if self.may_pause {
-            self.thread.give_way();
-        } else {
-            self.thread.resume();
+        match self.pace {
+            Pace::Pausing => self.thread.give_way(),
+            Pace::Yielding => self.thread.yield_to_short_work(),
+            Pace::Full => self.thread.resume(),
         }
         Ok(verdict)
     }
@@ -306,7 +325,9 @@ mod tests {
         all.record_low_load(&keyspace);
         assert!(all.may_pause("site"));
         add_run(&keyspace, 2)?;
-        assert!(!all.may_pause("site"), "other writes have added runs");
+        assert_eq!(all.pace("site"), Pace::Yielding, "other writes have added runs");
+        (MAX_PACED_L0_RUNS_OF_LOADS..MAX_L0_RUNS_FOR_YIELDS).try_for_each(|_| add_run(&keyspace, 2))?;
+        assert_eq!(all.pace("site"), Pace::Full);
         Ok(())
     }
 }

@@ -162,6 +162,8 @@ fn write_spill(
     is_cancelled: &AtomicBool,
 ) -> io::Result<(Data, bool)> {
     let mut bulk = BulkThread::enter();
+    // The writer may be blocked on a spill, but not on a merge.
+    let priority = if is_merge { options.priority.clone() } else { Priority::default() };
     let mut writer = SpillWriter::new(&options.directory, options.min_free_bytes, is_merge)?;
     let mut merge = Merge::new(inputs.iter(), Bound::Unbounded, Bound::Unbounded, false);
     let mut record = Vec::new();
@@ -170,10 +172,7 @@ fn write_spill(
         if is_cancelled.load(Ordering::Relaxed) {
             return Err(io::ErrorKind::Interrupted.into());
         }
-        // The writer may be blocked on a spill, so only a merge gives way.
-        if is_merge {
-            bulk.step(&options.priority);
-        }
+        bulk.step(&priority);
         record.clear();
         let merged = merge.versions().map(|own| Version { level: options.lowest_equivalent(own.level), ..own });
         let version_count = versions::encode(merged, &mut record);
