@@ -7,6 +7,7 @@
 //! | has finished a step of a statement | [`yield_now`] or [`admitted`] |
 //! | has finished a step of a background job | [`pace`] |
 //! | computes for long, and cannot await | [`checkpoint`] or [`run_blocking`] |
+//! | has processed one row or key, on any thread | [`step`] |
 //! | makes a statement wait for a resource | [`waits::during`] |
 //! | counts a resource against the limits of a role | [`current_account`] |
 //! | does bulk work on a thread of its own | [`BulkThread`] |
@@ -21,6 +22,7 @@ mod pool;
 mod pressure;
 mod roles;
 mod slots;
+mod steps;
 mod system;
 mod task;
 mod thread;
@@ -36,6 +38,7 @@ pub use moved::run_blocking;
 pub use pool::{checkpoint, is_pool_thread, start};
 pub use roles::{account_for, current_account, role_usage};
 pub use slots::{Slot, Slots};
+pub use steps::step;
 pub use task::{admitted, become_bulk, inherit, pace, yield_now};
 pub use thread::{BulkThread, Priority};
 pub use work::{Owner, OwnerHandle, Ticket, Work, current_owner, mark_committing};

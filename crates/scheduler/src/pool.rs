@@ -84,6 +84,11 @@ pub(crate) fn end_poll(now: Instant) -> bool {
     RUNNING.with_borrow_mut(|running| running.as_mut().is_none_or(|running| running.give_way(now) >= TURN))
 }
 
+/// Like [`checkpoint`], but only yields. Returns false if the caller is no task in the pool.
+pub(crate) fn yield_within_turn(now: Instant) -> bool {
+    RUNNING.with_borrow_mut(|running| running.as_mut().map(|running| running.yield_at(now)).is_some())
+}
+
 /// Offers the processor to other threads if short work is running. Returns the time at which this thread continues.
 pub(crate) fn yield_to_short_work(worked: Duration, now: Instant) -> Instant {
     if load::has_short_work(now) { YIELDS.with_borrow_mut(|yields| yields.yield_after(worked, now)) } else { now }
@@ -300,20 +305,26 @@ struct Running {
 
 impl Running {
     fn checkpoint(&mut self, now: Instant) {
-        if now.saturating_duration_since(self.resumed_at) >= QUANTUM && self.give_way(now) >= LONG_TURN {
+        // A recent yield must not hide the end of the turn.
+        let is_due = now >= self.resumed_at + QUANTUM || now >= self.turn.started_at + LONG_TURN;
+        if is_due && self.give_way(now) >= LONG_TURN {
             self.claim.is_urgent = Work::current().is_some_and(|work| work.blocks_others());
             self.turn = self.pool.renew(self.turn, &self.claim, Instant::now());
             self.resumed_at = Instant::now();
         }
     }
 
+    fn yield_at(&mut self, now: Instant) {
+        let worked = now.saturating_duration_since(self.resumed_at);
+        self.resumed_at = yield_to_short_work(worked, now);
+        UNRESTED.set(UNRESTED.get() + worked);
+    }
+
     /// Yields to short work, and returns the length of the turn so far. A rest is part of the turn, because no other
     /// bulk work may use that time.
     fn give_way(&mut self, now: Instant) -> Duration {
-        let worked = now.saturating_duration_since(self.resumed_at);
-        self.resumed_at = yield_to_short_work(worked, now);
+        self.yield_at(now);
         let rest = UNRESTED.with(|unrested| {
-            unrested.set(unrested.get() + worked);
             if unrested.get() < TURN { Duration::ZERO } else { load::quota_rest(now, unrested.take().min(LONG_TURN)) }
         });
         if !rest.is_zero() {

@@ -19,6 +19,12 @@ pub(crate) fn process_time() -> Duration {
     clock_gettime(ClockId::CLOCK_PROCESS_CPUTIME_ID).map_or(Duration::ZERO, Duration::from)
 }
 
+/// Returns true if the calling thread does bulk work.
+#[inline]
+pub(crate) fn has_long_slices() -> bool {
+    HAS_LONG_SLICES.get()
+}
+
 /// Gives the calling thread long time slices until it is dropped. Since Linux 6.12, a waking thread with a shorter
 /// slice need not wait for the end of such a slice. The thread's share of the processor stays the same.
 pub(crate) struct LongSlices(());

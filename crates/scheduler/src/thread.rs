@@ -1,9 +1,9 @@
 //! Bulk work that has a thread of its own, such as a compaction. Such threads wait for the disk and for each other, so
 //! they take no turns in the [pool](crate::pool). They yield and rest between their steps instead.
 
-use crate::load;
 use crate::system::LongSlices;
 use crate::yielding::Yields;
+use crate::{load, steps};
 use std::fmt;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -12,8 +12,6 @@ use std::time::{Duration, Instant};
 const ENTRIES_PER_CHECK: u32 = 64;
 /// The time for which a thread may wait for other threads, as a multiple of its work.
 const MAX_WAIT_FACTOR: u32 = 15;
-/// The same for work that others wait for.
-const MAX_URGENT_WAIT_FACTOR: u32 = 4;
 /// The least work between two rests.
 const MIN_STEP: Duration = Duration::from_millis(10);
 /// The most work for which a thread rests. A step may have been long only because it waited.
@@ -52,7 +50,6 @@ pub struct BulkThread {
     resumed_at: Instant,
     since_last_rest: Duration,
     yields: Yields,
-    urgent_yields: Yields,
     _slices: Option<LongSlices>,
 }
 
@@ -65,7 +62,6 @@ impl BulkThread {
             resumed_at: Instant::now(),
             since_last_rest: Duration::ZERO,
             yields: Yields::new(MAX_WAIT_FACTOR),
-            urgent_yields: Yields::new(MAX_URGENT_WAIT_FACTOR),
             _slices: load::is_started().then(LongSlices::request).flatten(),
         }
     }
@@ -81,12 +77,10 @@ impl BulkThread {
         if priority.is_low() { self.give_way() } else { self.yield_to_short_work() }
     }
 
-    /// Lets waiting threads run while there is short work, but never rests. A thread that did not even yield would
-    /// keep a waking one waiting for its whole time slice.
+    /// Lets waiting threads run while there is short work, but never rests.
     pub fn yield_to_short_work(&mut self) {
-        let now = Instant::now();
-        let worked = now - self.resumed_at;
-        self.resumed_at = if load::has_short_work(now) { self.urgent_yields.yield_after(worked, now) } else { now };
+        steps::yield_to_short_work();
+        self.resume();
     }
 
     /// Lets waiting threads run, and rests if short work is held up. The caller must hold no lock that they need.

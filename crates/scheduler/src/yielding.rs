@@ -1,12 +1,16 @@
 //! Lets a thread offer its processor to others, including those of other processes. Unlike a rest, this costs nothing
 //! while no thread is waiting.
 //!
-//! Invariant: a thread stops yielding once it has waited for a fixed multiple of the time that it has run.
+//! Invariant: a thread stops yielding once its long waits amount to a fixed multiple of the time that it has run.
 
 use std::time::{Duration, Instant};
 
 /// The time for which a thread runs before it yields. It must be well below a time slice of the operating system.
 pub(crate) const QUANTUM: Duration = Duration::from_micros(100);
+
+/// A shorter wait does not count. It is mostly for other bulk threads, with which this one must share the processor
+/// anyway. If it counted, they would all stop yielding as soon as there are many of them.
+const MIN_LONG_WAIT: Duration = Duration::from_millis(2);
 
 /// The limit on the waiting time that a thread can save up, or owe.
 const MAX_BALANCE: Duration = Duration::from_millis(50);
@@ -44,7 +48,9 @@ impl Yields {
 
     fn record_wait(&mut self, waited: Duration) {
         self.since_last_yield = Duration::ZERO;
-        self.balance = self.balance.saturating_sub(waited);
+        if waited >= MIN_LONG_WAIT {
+            self.balance = self.balance.saturating_sub(waited);
+        }
     }
 }
 
@@ -56,8 +62,14 @@ mod tests {
     fn thread_yields_only_within_its_bounds() {
         let mut yields = Yields::new(4);
         assert_eq!([QUANTUM / 2; 2].map(|worked| yields.record_work(worked)), [false, true]);
-        yields.record_wait(QUANTUM * 10);
-        assert_eq!([QUANTUM; 2].map(|worked| yields.record_work(worked)), [false, true]);
+        for _ in 0..100 {
+            yields.record_wait(MIN_LONG_WAIT / 2);
+            assert!(yields.record_work(QUANTUM));
+        }
+
+        let mut yields = Yields::new(4);
+        yields.record_wait(MIN_LONG_WAIT);
+        assert_eq!([MIN_LONG_WAIT / 5; 2].map(|worked| yields.record_work(worked)), [false, true]);
 
         // Long work without competition does not pay for waits much later.
         assert!(yields.record_work(MAX_BALANCE * 100));

@@ -272,6 +272,7 @@ impl LockOwner {
     }
 
     fn request_lock(&self, space: u64, key: &[u8], mode: LockMode, wait: LockWait) -> Result<LockRequestResult<'_>> {
+        atoll_scheduler::step();
         let key = LockKey::new(space, key);
         let mut reads = RunReads::default();
         loop {

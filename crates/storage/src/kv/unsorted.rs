@@ -10,6 +10,9 @@ use std::collections::BTreeMap;
 use std::ops::{Bound, RangeBounds};
 use std::sync::{Arc, OnceLock};
 
+/// The number of comparisons that take about as long as the work on one key.
+const COMPARISONS_PER_STEP: u64 = 64;
+
 /// The capacity of a block in bytes.
 const BLOCK_BYTES: usize = 16 << 10;
 
@@ -71,12 +74,21 @@ impl Group {
         let mut items = Vec::with_capacity(self.count);
         for mut block in self.blocks() {
             for (key, payload) in entries(block) {
+                atoll_scheduler::step();
                 items.push(SortItem { head: u128::from_be_bytes(padded(&key[prefix_len..])), block });
                 block = &block[ENTRY_HEADER_BYTES + key.len() + payload.len()..];
             }
         }
-        items.sort_unstable_by_key(|item| item.head);
+        let mut comparisons = 0_u64;
+        items.sort_unstable_by(|a, b| {
+            comparisons += 1;
+            if comparisons.is_multiple_of(COMPARISONS_PER_STEP) {
+                atoll_scheduler::step();
+            }
+            a.head.cmp(&b.head)
+        });
         for ties in items.chunk_by_mut(|a, b| a.head == b.head) {
+            atoll_scheduler::step();
             ties.sort_unstable_by_key(|item| item.entry().0);
         }
         items.dedup_by(|a, b| a.head == b.head && a.entry().0 == b.entry().0);
@@ -138,7 +150,10 @@ impl UnsortedMap {
         });
         let copy = || {
             let mut map = SortedMap::default();
-            self.sort().for_each(|(key, payload)| map.set(key, Some(payload)));
+            for (key, payload) in self.sort() {
+                atoll_scheduler::step();
+                map.set(key, Some(payload));
+            }
             Arc::new(map)
         };
         overlaps.then(|| self.sorted.get_or_init(copy))

@@ -6,7 +6,7 @@
 //! - It deletes replaced files under a lock that commits need. Freeing their blocks takes most of that time, so the
 //!   thread keeps them open, and closes one at a time afterwards.
 //!
-//! Invariant: it changes no file, so the engine's guarantees do not depend on it. Errors are therefore ignored. The
+//! The thread changes no file, so the engine's guarantees do not depend on it. Errors are therefore ignored. The
 //! system also reports them to the engine's own descriptor of a file.
 
 use super::compaction::Compactions;

@@ -229,6 +229,7 @@ impl WriteSet {
         payload: Option<&[u8]>,
         state: KeyState,
     ) -> Result<()> {
+        atoll_scheduler::step();
         check_lengths(key, payload)?;
         invariant!(state == KeyState::Unknown || !is_stamped(key), "a stamped key is never bulk-loaded");
         let size = key.len() + payload.map_or(0, <[u8]>::len);

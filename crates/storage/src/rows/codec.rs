@@ -245,6 +245,7 @@ impl TableCodec {
 
     /// Like [`TableCodec::decode_columns`], but leaves the markers of [derived](super::derived) values.
     pub(crate) fn decode_stored(&self, payload: &[u8], projection: ColumnMask) -> Result<Row> {
+        atoll_scheduler::step();
         let decode = || -> Result<Row> {
             let reader = RowReader::new(payload)?;
             let mut row = Vec::with_capacity(self.slots.len());

@@ -198,6 +198,7 @@ impl TableCodec {
         let mut rows = 0;
         let mut bytes = 0;
         for change in changes {
+            atoll_scheduler::step();
             match change {
                 Change::Insert(row) => {
                     let key = self.key_of(fragment, row)?;
@@ -279,6 +280,7 @@ impl TableCodec {
         for index in &self.indexes {
             let mut entries = Vec::with_capacity(pending_rows.len());
             for PendingRow { row, key, old, new_key } in &pending_rows {
+                atoll_scheduler::step();
                 if *new_key || old.is_none_or(|old| self.entry_keys_differ(index, old, row)) {
                     entries.extend(self.index_entries(index, fragment, row, key)?.map(|entry| (entry, *row)));
                 } else if let Some(old) = old.filter(|_| !index.covered.is_empty())
@@ -309,6 +311,7 @@ impl TableCodec {
             while payloads.len() < INSERT_GROUP_BYTES
                 && let Some(pending) = rows.split_off_first()
             {
+                atoll_scheduler::step();
                 let start = payloads.len();
                 encoder.encode(&self.slots, pending.row, &mut payloads)?;
                 spans.push((pending.key.as_slice(), start..payloads.len()));

@@ -18,7 +18,7 @@ use crate::columns::{ColumnScan, SegmentWriter};
 use crate::error::io_error;
 use crate::kv::{KeySpan, Slice, Store, TrackedRange, TxnOptions, View};
 use atoll_model::{Error, ErrorKind, Result};
-use atoll_scheduler::{BulkThread, Priority};
+use atoll_scheduler::BulkThread;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -173,12 +173,9 @@ impl Builder {
         let view = self.view(replica);
         let path = self.directory.file_path(range);
         let mut writer = SegmentWriter::create(path, replica.codec.clone(), options.block_rows)?;
-        let mut bulk = BulkThread::enter();
-        // The builder rests only between segments, when it holds no snapshot.
-        let priority = Priority::default();
         let next_key = read_ahead(view.scan_span(span), |entries| {
             for (rows, row) in entries.enumerate() {
-                bulk.step(&priority);
+                atoll_scheduler::step();
                 let (key, value) = row?;
                 if rows >= options.segment_rows || writer.row_bytes() >= SEGMENT_BYTES {
                     return Ok(Some(Slice::new(&key)));

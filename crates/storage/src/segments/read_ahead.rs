@@ -4,7 +4,7 @@
 
 use crate::kv::{Slice, StoredValue};
 use atoll_model::{Error, ErrorKind, Result};
-use atoll_scheduler::{BulkThread, Priority};
+use atoll_scheduler::BulkThread;
 use std::sync::mpsc::{self, SyncSender};
 use std::thread;
 
@@ -38,11 +38,9 @@ pub(super) fn read_ahead<T>(
 fn send_batches(scan: impl Iterator<Item = Entry>, sender: &SyncSender<Vec<Entry>>) {
     let mut batch = Vec::new();
     let mut bytes = 0;
-    let mut bulk = BulkThread::enter();
-    // The consumer takes the rests.
-    let priority = Priority::default();
+    let _thread = BulkThread::enter();
     for entry in scan {
-        bulk.step(&priority);
+        atoll_scheduler::step();
         let Ok((key, value)) = &entry else {
             batch.push(entry);
             break;

@@ -58,6 +58,7 @@ impl<'a> Locker<'a> {
     ) -> Result<bool> {
         let mut pending: Vec<(usize, Vec<Value>, &mut Change)> = Vec::new();
         for change in changes.iter_mut().filter(|change| change.old.is_none()) {
+            scheduler::step();
             let (position, key) = row_id::locate(&change.id, self.table, self.txn).await?;
             pending.push((position, key, change));
         }

@@ -6,6 +6,7 @@
 use super::change::{CHUNK_ROWS, Change, compare_keys, max_chunk_bytes};
 use crate::row_id;
 use atoll_model::{Result, Row, Table, Value};
+use atoll_ports::scheduler;
 use atoll_ports::spool::{self, Allowance, Codec, Merge, Rows, SortedRuns, SpillSpace, Spool};
 use atoll_sql::eval::RowId;
 use std::cmp::Ordering;
@@ -48,6 +49,7 @@ impl SpilledChanges {
     }
 
     pub(super) fn push(&mut self, table: &Table, mut change: Change, space: &dyn SpillSpace) -> Result<()> {
+        scheduler::step();
         self.len += 1;
         self.has_unlocked |= change.old.is_none();
         self.has_stale |= change.is_stale;
@@ -94,6 +96,7 @@ impl Iterator for ChangeReader {
     type Item = Result<Change>;
 
     fn next(&mut self) -> Option<Result<Change>> {
+        scheduler::step();
         match &mut self.spilled {
             Some(spilled) => Some(spilled.next()?.map(|ordered| ordered.change)),
             None => self.buffered.next().map(Ok),

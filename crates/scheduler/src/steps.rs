@@ -1,0 +1,42 @@
+//! Lets the loops over rows and keys yield on any bulk thread, without knowing which one runs them. A thread that did
+//! not yield would keep a waking one waiting for its whole time slice.
+//!
+//! Invariant: a step neither rests nor waits for a turn, so it delays the holder of a lock no more than a preemption.
+
+use crate::{pool, system};
+use std::cell::Cell;
+use std::time::{Duration, Instant};
+
+/// The number of steps between two readings of the clock.
+const STEPS_PER_CHECK: u32 = 64;
+
+/// The most time between two checks that counts as work. The thread may have waited meanwhile.
+const MAX_WORK: Duration = Duration::from_millis(1);
+
+thread_local! {
+    static STEPS: Cell<u32> = const { Cell::new(0) };
+    /// The end of the last check outside the pool.
+    static RESUMED_AT: Cell<Option<Instant>> = const { Cell::new(None) };
+}
+
+/// Records the work on one row or key. A bulk thread occasionally yields here while short work is running.
+#[inline]
+pub fn step() {
+    if !system::has_long_slices() {
+        return;
+    }
+    let steps = STEPS.get().wrapping_add(1);
+    STEPS.set(steps);
+    if steps.is_multiple_of(STEPS_PER_CHECK) {
+        yield_to_short_work();
+    }
+}
+
+pub(crate) fn yield_to_short_work() {
+    let now = Instant::now();
+    if pool::yield_within_turn(now) {
+        return;
+    }
+    let worked = RESUMED_AT.get().map_or(Duration::ZERO, |at| now.saturating_duration_since(at));
+    RESUMED_AT.set(Some(pool::yield_to_short_work(worked.min(MAX_WORK), now)));
+}
