@@ -9,7 +9,8 @@ use std::time::{Duration, Instant};
 pub(crate) const QUANTUM: Duration = Duration::from_micros(100);
 
 /// A shorter wait does not count. It is mostly for other bulk threads, with which this one must share the processor
-/// anyway. If it counted, they would all stop yielding as soon as there are many of them.
+/// anyway. If it counted, they would all stop yielding as soon as there are many of them. A thread still runs
+/// for one [`QUANTUM`] after each such wait.
 const MIN_LONG_WAIT: Duration = Duration::from_millis(2);
 
 /// The limit on the waiting time that a thread can save up, or owe.

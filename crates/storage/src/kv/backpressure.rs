@@ -3,10 +3,11 @@
 //!
 //! | Above | Effect |
 //! |---|---|
-//! | [`MAX_PACED_L0_RUNS`](super::compaction::MAX_PACED_L0_RUNS) | Compactions run at full speed, and purges wait |
+//! | [`MAX_PACED_L0_RUNS`](super::compaction::MAX_PACED_L0_RUNS) | Compactions no longer rest, and purges wait |
 //! | [`MAX_L0_RUNS_FOR_WRITERS`] | Writers are [slowed](Space::write_delay), and the compactor helps the engine |
 //! | [`MAX_L0_RUNS_FOR_INGESTION`] | Large commits wait |
-//! | [`MAX_PACED_L0_RUNS_OF_LOADS`](super::compaction::MAX_PACED_L0_RUNS_OF_LOADS) | Compactions run at full speed, even if loads of low priority have added the runs |
+//! | [`MAX_PACED_L0_RUNS_OF_LOADS`](super::compaction::MAX_PACED_L0_RUNS_OF_LOADS) | Compactions no longer rest, even if loads of low priority have added the runs |
+//! | [`MAX_L0_RUNS_FOR_YIELDS`](super::compaction::MAX_L0_RUNS_FOR_YIELDS) | Compactions no longer yield |
 //! | [`MAX_L0_RUNS_FOR_COMMITS`] | The committer [defers](super::deferred) the tree's other commits |
 //!
 //! Invariant: the committer never waits for the tree of a site. Test: `crowded_tree_delays_only_its_own_commits`.
@@ -82,9 +83,9 @@ impl Space {
         delay.inspect(|_| probes::rare("store: a writer is slowed for a crowded tree"))
     }
 
-    /// Returns true if a large commit would probably have to wait for a compaction.
+    /// Returns true if a large commit would have to wait for a compaction. Its flush adds a run.
     pub fn is_crowded(&self) -> bool {
-        self.count_level_0_runs() > MAX_L0_RUNS_FOR_WRITERS
+        self.count_level_0_runs() >= MAX_L0_RUNS_FOR_INGESTION
     }
 
     fn count_level_0_runs(&self) -> usize {
@@ -167,13 +168,15 @@ mod tests {
         let store = Store::open(dir.path(), StoreOptions { disk_reserve: 0, ..StoreOptions::default() })?;
         let space = store.space("main")?;
         // Unlike the keyspace, the tree does not ask the engine's workers for a compaction.
-        for _ in 0..=MAX_L0_RUNS_FOR_WRITERS {
+        let add_run = || -> lsm_tree::Result<()> {
             let mut run = space.keyspace.tree.ingestion()?;
             run.write("key", "value")?;
-            run.finish()?;
-        }
-        space.count_level_0_runs();
+            run.finish()
+        };
+        (0..=MAX_L0_RUNS_FOR_WRITERS).try_for_each(|_| add_run())?;
+        assert!(!space.is_crowded());
         assert_eq!(space.write_delay(2000), Some(2 * MIN_DELAY));
+        add_run()?;
         assert!(space.is_crowded());
         space.keyspace.major_compact()?;
         assert!(!space.is_crowded());

@@ -28,7 +28,7 @@ const ENTRIES_PER_CHECK: u64 = 64;
 /// The time after which a compaction looks again whether it may pause, and which keys are purged.
 const STEP: Duration = Duration::from_millis(10);
 
-/// The number of level-0 runs above which compactions run at full speed, and purges wait for them. Loads wait only at a
+/// The number of level-0 runs above which compactions no longer rest, and purges wait for them. Loads wait only at a
 /// higher number.
 pub(super) const MAX_PACED_L0_RUNS: usize = 6;
 
@@ -36,7 +36,7 @@ pub(super) const MAX_PACED_L0_RUNS: usize = 6;
 pub(super) const MAX_PACED_L0_RUNS_OF_LOADS: usize = 13;
 
 /// The number of runs above which compactions do not even yield, because small commits will soon be slowed.
-const MAX_L0_RUNS_FOR_YIELDS: usize = 16;
+pub(super) const MAX_L0_RUNS_FOR_YIELDS: usize = 16;
 
 /// The time after such a load during which it accounts for the runs of its tree.
 const LOAD_PERIOD: Duration = Duration::from_secs(10);
@@ -174,7 +174,7 @@ impl Compactions {
             return Pace::Pausing;
         }
         let is_crowded = self.tree(keyspace).is_some_and(|(tree, _)| tree.l0_run_count() > MAX_L0_RUNS_FOR_YIELDS);
-        if is_crowded { Pace::Full } else { Pace::Yielding }
+        if is_crowded || self.must_hurry.load(Ordering::Relaxed) { Pace::Full } else { Pace::Yielding }
     }
 }
 

@@ -174,6 +174,7 @@ impl<'a> Purge<'a> {
         let from = self.from.clone();
         let prefix = self.prefix.to_vec();
         let priority = self.priority.clone();
+        let is_low = priority.is_low();
         let read = move || -> Result<Vec<Slice>> {
             let mut keys = Vec::new();
             let mut bulk = BulkThread::enter();
@@ -184,11 +185,13 @@ impl<'a> Purge<'a> {
                 }
                 // The original would keep its whole block in memory.
                 keys.push(Slice::new(&key));
-                bulk.step(&priority);
+                if is_low {
+                    bulk.step(&priority);
+                }
             }
             Ok(keys)
         };
-        if !self.priority.is_low() {
+        if !is_low {
             return read();
         }
         // Yielding on this thread would also delay its other tasks.

@@ -25,7 +25,7 @@ use std::sync::mpsc::{self, RecvTimeoutError, Sender};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-/// The time between two steps while files are being written or closed, and otherwise.
+/// The time between two steps while files are being written, and otherwise.
 const BUSY_INTERVAL: Duration = Duration::from_millis(5);
 const IDLE_INTERVAL: Duration = Duration::from_millis(25);
 /// The interval at which the thread checks for short work, while there is none.

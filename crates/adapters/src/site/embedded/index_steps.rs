@@ -38,7 +38,8 @@ impl EmbeddedBranch {
         let earlier = self.index_build.lock().take();
         let mut work = match step {
             IndexStep::Merge { entries, waits } => {
-                if !context.txn.has_locks() {
+                // The commit of a few entries uses the journal.
+                if !context.txn.has_locks() && entries.0.len() >= BATCH_BYTES {
                     wait_for_room(&space).await;
                 }
                 let merged = codec.merge_entries(context, index.0, &entries.0, *waits).await?;

@@ -218,7 +218,7 @@ impl Fill<'_> {
                 for (nth, batch) in remaining.iter().enumerate() {
                     let step = IndexStep::Merge { entries: batch.clone(), waits: waits && nth == 0 };
                     let result = cx.txn.index_step(&replica, tree.index, &step).await?;
-                    // The first step may have waited without any lock.
+                    // The first step may have waited before it locked any entry.
                     locked_at.get_or_insert_with(Instant::now);
                     merged += result.rows;
                     if !result.entries.0.is_empty() {

@@ -25,7 +25,7 @@ use tokio::time::{sleep, timeout};
 const ACCUMULATE_DELAY: Duration = Duration::from_millis(50);
 /// The time for which released batches accumulate. Deleting them costs a flush of the store and one of the log.
 const TRIM_DELAY: Duration = Duration::from_secs(5);
-/// The longest times for which a load and a purge yield to statements. They delay reads from this member meanwhile.
+/// The longest times for which a load and a purge may rest for statements. They delay reads from this member meanwhile.
 const MAX_LOAD_DELAY: Duration = Duration::from_secs(4);
 const MAX_PURGE_DELAY: Duration = Duration::from_secs(30);
 /// The size from which a commit is applied only if the disk has room for it.

@@ -7,7 +7,7 @@ use atoll_model::{Error, ErrorKind, Result, probes};
 use atoll_ports::group::{Applied, Fence};
 use atoll_storage::log::StoredLog;
 
-/// The number of batches after a purge or a load from which it runs at full speed.
+/// The number of batches after a purge or a load from which it no longer rests.
 const MAX_WAITING_BATCHES: u64 = 64;
 
 /// The methods that advance an index return true if the applier must be woken.
@@ -40,7 +40,7 @@ impl Progress {
         self.error.is_none() && self.applied.is_some_and(|applied| applied.index < self.committed)
     }
 
-    /// Returns true if applying the batch `index` must not yield to statements.
+    /// Returns true if applying the batch `index` must not rest.
     pub(super) fn is_urgent(&self, index: u64) -> bool {
         self.is_stopped || self.is_catching_up || self.committed > index + MAX_WAITING_BATCHES
     }
