@@ -107,6 +107,7 @@ pub(super) fn attach(
         }
     }
     let views = partition_views::of(binder, child, None);
+    partition_views::check_row_security(binder, &views, &[child, table])?;
     partition_views::attach(&views, child, table, bound);
     let filled = preview.after(bound)?;
     bound
@@ -351,6 +352,7 @@ pub(super) fn detach(
     }
     check_can_copy(catalog, table)?;
     let views = partition_views::of(binder, table, Some(position));
+    partition_views::check_row_security(binder, &views, &[table])?;
     cascade::drop_replaced(binder, object.clone(), &views, &mut BoundDdl::empty(bound.tag))
         .map_err(|error| with_dependents("detach", &name, error))?;
     let bounds = table.partition_bounds(Some(position));
@@ -438,6 +440,10 @@ pub(super) fn detach(
     carry_over::annotations(catalog, after.catalog, table, detached, &name, bound);
     partition_views::check(binder, &after, &views, &name)?;
     partition_views::detach(&after, &views, table, detached, bound);
+    if !views.is_empty() {
+        let (after, detached) = preview.table_after(bound, &name)?;
+        partition_views::warn_of_lost_access(&after, &views, detached, bound);
+    }
     if is_transferred {
         steps.carry_indexes(catalog, table, &target, &indexes, bound);
     }

@@ -4,17 +4,17 @@
 //! Invariant: each kept view has the same columns afterwards, and depends on the new relation.
 
 use crate::ddl::{Binder, BoundDdl, object, ownership};
-use atoll_model::{CatalogCommand, Error, ObjectCommand, ObjectId, RelationId, RelationName, Result, Table};
+use atoll_model::{
+    CatalogCommand, Error, ObjectCommand, ObjectId, Privileges, RelationId, RelationName, Result, Securable, Table,
+};
 use atoll_query::references;
 use atoll_sql::types::Type;
+
+const RECREATE_HINT: &str = "Drop the view first, and create it again afterwards.";
 
 /// Returns the views that refer to the partition of `table` at `position` or to a subpartition, or else to `table`.
 pub(super) fn of(binder: &Binder<'_>, table: &Table, position: Option<usize>) -> Vec<ObjectId> {
     let catalog = binder.catalog;
-    // The relation loses the policies, so its owner's views would show their users the rows that those hid.
-    if catalog.row_security().get(&table.id).is_some_and(|security| security.enabled && security.forced) {
-        return vec![];
-    }
     let relations = position.map_or_else(|| vec![ObjectId::Relation(table.id)], |position| partitions(table, position));
     let is_view = |id: &RelationId| catalog.views().contains_key(id) || catalog.materialized().contains_key(id);
     let mut views = vec![];
@@ -25,6 +25,28 @@ pub(super) fn of(binder: &Binder<'_>, table: &Table, position: Option<usize>) ->
     views.sort();
     views.dedup();
     views
+}
+
+/// Checks that the views keep their rows. A partition has the policies of its table, so they would gain or lose those
+/// of any of the `tables`.
+pub(super) fn check_row_security(binder: &Binder<'_>, views: &[ObjectId], tables: &[&Table]) -> Result<()> {
+    let is_enabled = |table: &&&Table| binder.catalog.row_security().get(&table.id).is_some_and(|own| own.enabled);
+    let Some((view, table)) = views.first().zip(tables.iter().find(is_enabled)) else { return Ok(()) };
+    let message = format!("cannot attach or detach a relation on which {} depends", object::describe(binder, view));
+    let detail = format!("The row-level security of table \"{}\" would change the rows of the view.", table.name);
+    Err(Error::unsupported(message).detail(detail).hint(RECREATE_HINT))
+}
+
+/// Warns of each view whose owner cannot read the table `detached`, which lacks the privileges of its former parent.
+pub(super) fn warn_of_lost_access(after: &Binder<'_>, views: &[ObjectId], detached: &Table, bound: &mut BoundDdl) {
+    let security = after.catalog.security();
+    for view in views {
+        let Some(owner) = view.root().map(|id| security.owner_of(id)) else { continue };
+        if !security.privileges_of(owner, Securable::Relation(detached.id)).contains(Privileges::SELECT) {
+            let view = object::describe(after, view);
+            bound.warning("01000", format!("the owner of {view} cannot read table \"{}\"", detached.name));
+        }
+    }
 }
 
 /// Returns the partition at `position` and its subpartitions.
@@ -66,7 +88,7 @@ pub(super) fn check(before: &Binder<'_>, after: &Binder<'_>, views: &[ObjectId],
         if !follows || column_types(before, view) != column_types(after, view) {
             let message =
                 format!("cannot attach or detach \"{name}\" because {} would change", object::describe(before, view));
-            return Err(Error::unsupported(message).hint("Drop the view first, and create it again afterwards."));
+            return Err(Error::unsupported(message).hint(RECREATE_HINT));
         }
     }
     Ok(())

@@ -101,6 +101,26 @@ fn table_with_the_same_columns_is_attached_without_a_copy() {
 }
 
 #[test]
+fn view_does_not_silently_gain_or_lose_rows_or_access() {
+    let atoll = Atoll::start();
+    let client = &mut connect(&atoll);
+    run(client, "CREATE ROLE reporter; CREATE TABLE parent (id int PRIMARY KEY) PARTITION BY LIST (id)");
+    run(client, "CREATE TABLE child (id int PRIMARY KEY); GRANT SELECT ON parent, child TO reporter");
+    run(client, "CREATE VIEW report AS SELECT * FROM child; ALTER VIEW report OWNER TO reporter");
+    let attach = "ALTER TABLE parent ATTACH PARTITION child DEFAULT";
+    let detach = "ALTER TABLE parent DETACH PARTITION child";
+    for (statement, tables) in [(attach, &["parent", "child"][..]), (detach, &["parent"])] {
+        for table in tables {
+            run(client, &format!("ALTER TABLE {table} ENABLE ROW LEVEL SECURITY"));
+            assert_eq!(expect_sql_error(client, statement).0, "0A000", "{statement}, with {table}");
+            run(client, &format!("ALTER TABLE {table} DISABLE ROW LEVEL SECURITY"));
+        }
+        run(client, statement);
+    }
+    assert_eq!(client.notices(), ["the owner of view report cannot read table \"child\""]);
+}
+
+#[test]
 fn unique_index_that_a_partition_cannot_keep_raises_a_warning() {
     let atoll = Atoll::start();
     let client = &mut connect(&atoll);
