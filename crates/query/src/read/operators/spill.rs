@@ -12,7 +12,7 @@ use arrow::ipc::writer::StreamWriter;
 use atoll_model::memory::Quota;
 use atoll_model::{Error, ErrorKind, RoleLimit};
 use atoll_ports::counters::{self, Event, Subject};
-use atoll_ports::scheduler::RoleAccount;
+use atoll_ports::scheduler::{BulkThread, RoleAccount};
 use atoll_ports::waits::{self, WaitEvent};
 use datafusion_common::{DataFusionError, Result, internal_datafusion_err};
 use datafusion_execution::disk_manager::DiskManager;
@@ -37,11 +37,15 @@ const SPACE_CHECK_BYTES: u64 = 1 << 20;
 const BUCKET_BITS: u32 = 6;
 const BUCKETS: usize = 1 << BUCKET_BITS;
 
-/// Runs work that blocks or computes for long.
+/// Runs work that blocks or computes for long, on a bulk thread.
 pub(in crate::read) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T> + Send + 'static,
 ) -> Result<T> {
-    tokio::task::spawn_blocking(work).await.map_err(|error| DataFusionError::ExecutionJoin(Box::new(error)))?
+    let as_bulk_work = move || {
+        let _thread = BulkThread::enter();
+        work()
+    };
+    tokio::task::spawn_blocking(as_bulk_work).await.map_err(|error| DataFusionError::ExecutionJoin(Box::new(error)))?
 }
 
 /// Like [`blocking`], for the I/O of a spill file.

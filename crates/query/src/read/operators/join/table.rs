@@ -12,6 +12,7 @@ use arrow::array::{Array, ArrayRef, AsArray, DynComparator, RecordBatch, make_co
 use arrow::buffer::NullBuffer;
 use arrow::compute::SortOptions;
 use arrow::datatypes::{DataType, Date32Type, Int16Type, Int32Type, Int64Type};
+use atoll_ports::scheduler;
 use datafusion_common::{Result, internal_err};
 
 /// The end of a chain.
@@ -22,6 +23,8 @@ pub(super) const ROW_OVERHEAD: usize = 32;
 const DENSE_VALUES_PER_ROW: u64 = 64;
 /// Differs from the seeds that have divided the rows into partitions and buckets.
 const SEED: u64 = u64::MAX;
+/// The number of rows that count as one [step](scheduler::step), because each takes only nanoseconds.
+const ROWS_PER_STEP: usize = 32;
 
 pub(super) struct Table {
     pub rows: RecordBatch,
@@ -50,6 +53,11 @@ impl Table {
         let count = rows.num_rows();
         let codes = Codes::new(spec, &keys, &keys, count)?;
         let members = (0..count).rev().filter(|row| codes.nulls.as_ref().is_none_or(|nulls| nulls.is_valid(*row)));
+        let members = members.inspect(|row| {
+            if row.is_multiple_of(ROWS_PER_STEP) {
+                scheduler::step();
+            }
+        });
         let mut next = vec![NO_ROW; count];
         let bitmap = codes.comparators.is_empty().then(|| RankedBitmap::new(&codes.values)).flatten();
         let (heads, slots) = if let Some(bitmap) = bitmap {
