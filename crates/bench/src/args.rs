@@ -285,6 +285,9 @@ pub struct LargeArgs {
     /// The duration of the phase `sustained` on each system
     #[arg(long, default_value_t = 1800, value_name = "N", value_parser = clap::value_parser!(u32).range(3..))]
     pub(crate) sustained_seconds: u32,
+    /// Another duration of that phase for PostgreSQL, whose rate settles after a few checkpoints
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(3..))]
+    pub(crate) postgres_sustained_seconds: Option<u32>,
     /// Run one system after the other, which needs less disk space but gives no intervals
     #[arg(long)]
     pub(crate) sequential: bool,

@@ -113,10 +113,11 @@ impl Harness<'_> {
 
     /// The systems do not alternate, because each would use the other's turn to catch up on compactions or checkpoints.
     async fn sustained(&mut self, subjects: &mut [Subject]) -> Result<(), BenchError> {
-        let limit = Limit::Seconds(self.args.large.sustained_seconds / 3);
         self.settle_all(subjects).await;
         for subject in subjects {
             let system = subject.deployment.system;
+            let own_seconds = self.args.large.postgres_sustained_seconds.filter(|_| system.is_postgres());
+            let limit = Limit::Seconds(own_seconds.unwrap_or(self.args.large.sustained_seconds) / 3);
             let mut thirds = vec![];
             for third in ["first", "second", "last"] {
                 let tps = subject.run(&self.clients, Script::Tpcb, limit).await?;
