@@ -16,7 +16,7 @@ pub(crate) fn batch_bytes(batch: &RecordBatch) -> usize {
 
 /// The codec of record batches.
 #[derive(Clone, Default)]
-pub(crate) struct ArrowBatches;
+pub struct ArrowBatches;
 
 impl Codec for ArrowBatches {
     type Item = RecordBatch;

@@ -55,7 +55,8 @@ mod workspace;
 mod zeros;
 
 pub use crate::explain::ExplainOptions;
-pub(crate) use batch_spool::{ArrowBatches, batch_bytes};
+pub use batch_spool::ArrowBatches;
+pub(crate) use batch_spool::batch_bytes;
 pub(crate) use complexity::check as check_complexity;
 pub(crate) use computed_rows::ComputedRows;
 pub use engine::Engine;

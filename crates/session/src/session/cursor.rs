@@ -1,8 +1,8 @@
 //! The client's DECLARE, FETCH and MOVE.
 //!
 //! Invariant: a cursor sees the database as of its declaration. As long as only FETCH follows, rows are streamed from
-//! the query. Any other statement may write or take a newer snapshot, so the remaining rows are first materialized, up
-//! to a size limit.
+//! the query. Any other statement may write or take a newer snapshot, so the remaining rows are first materialized.
+//! Tests: `plain_cursors_agree_with_postgresql`.
 
 use crate::routines;
 use crate::statement::cursor_rows::CursorRows;
@@ -75,13 +75,14 @@ impl Cursors {
         // Each FETCH has its own timeout.
         let interrupt = cx.view.session.interrupt.clone();
         let run = RunContext { interrupt, ..cx.run_context() };
+        let space = run.spill_space();
         let (locking, stream) = if plan.locks_rows && !plan.writes() && !hold {
             let (locking, stream) = LockingCursor::open(plan, run, parameters).await?;
             (Some(locking), stream)
         } else {
             (None, row::open_cursor(plan, run, parameters, reads_all || hold).await?)
         };
-        let mut rows = CursorRows::new(stream, scroll);
+        let mut rows = CursorRows::new(stream, scroll, space);
         if reads_all {
             rows.materialize().await?;
         }

@@ -5,18 +5,19 @@
 //!   once the query has ended.
 //! - The query runs once. A cursor moves backward only over the rows that it still holds.
 
+use super::spooled_rows::SpooledRows;
 use arrow_array::RecordBatch;
 use atoll_model::{Error, ErrorKind, Result};
 use atoll_ports::session::BatchStream;
+use atoll_ports::spool::SpillSpace;
 use atoll_sql::syntax::tree::FetchDirection;
-use futures::{StreamExt, TryStreamExt, stream};
+use futures::{StreamExt, stream};
 use std::collections::VecDeque;
 use std::ops::RangeInclusive;
+use std::sync::Arc;
 
-/// Maximum size of the rows that one cursor holds.
-const MAX_BYTES: usize = 256 << 20;
 /// Size up to which a cursor that was not declared SCROLL keeps the rows behind it.
-const DEFAULT_KEPT_BYTES: usize = 4 << 20;
+const WINDOW_BYTES: usize = 4 << 20;
 
 pub(crate) struct CursorRows {
     /// SCROLL or NO SCROLL, if the declaration has one.
@@ -24,12 +25,15 @@ pub(crate) struct CursorRows {
     /// Consecutive batches, each with the number of its first row.
     window: VecDeque<(usize, RecordBatch)>,
     window_bytes: usize,
+    /// All rows after the window, once the cursor must keep them. A cursor that only streams never spills.
+    spooled: Option<SpooledRows>,
+    space: Arc<dyn SpillSpace>,
     /// The number of rows that the query has produced.
     produced: usize,
     /// `None` once the query has ended.
     unread: Option<BatchStream>,
     position: usize,
-    /// True if the query has raised an error. The cursor can outlive it through ROLLBACK TO.
+    /// True if the query or a spill file has raised an error. The cursor can outlive it through ROLLBACK TO.
     has_failed: bool,
 }
 
@@ -45,16 +49,27 @@ pub(super) struct Position {
 #[derive(Default)]
 struct Covered {
     /// `None` if they are only counted.
-    batches: Option<Vec<RecordBatch>>,
+    parts: Option<Vec<BatchStream>>,
     count: usize,
 }
 
+impl Covered {
+    fn add(&mut self, count: usize, read: impl FnOnce() -> BatchStream) {
+        if let Some(parts) = &mut self.parts {
+            parts.push(read());
+        }
+        self.count += count;
+    }
+}
+
 impl CursorRows {
-    pub(crate) fn new(query: BatchStream, scroll: Option<bool>) -> Self {
+    pub(crate) fn new(query: BatchStream, scroll: Option<bool>, space: Arc<dyn SpillSpace>) -> Self {
         CursorRows {
             scroll,
             window: VecDeque::new(),
             window_bytes: 0,
+            spooled: (scroll == Some(true)).then(|| SpooledRows::starting_at(1)),
+            space,
             produced: 0,
             unread: Some(query),
             position: 0,
@@ -65,17 +80,17 @@ impl CursorRows {
     /// Executes FETCH.
     pub(super) async fn fetch(&mut self, direction: FetchDirection) -> Result<BatchStream> {
         let mut rest = None;
-        if direction == FetchDirection::ForwardAll {
-            while self.window_bytes <= self.kept_bytes() && self.read().await? {}
+        if direction == FetchDirection::ForwardAll && self.spooled.is_none() {
+            while self.window_bytes <= WINDOW_BYTES && self.read().await? {}
             rest = self.unread.take();
         }
-        let mut covered = Covered { batches: Some(Vec::new()), count: 0 };
+        let mut covered = Covered { parts: Some(Vec::new()), count: 0 };
         self.travel(direction, &mut covered).await?;
         if rest.is_some() {
             // The remaining rows go straight to the client.
             (self.window, self.window_bytes) = Default::default();
         }
-        Ok(stream::iter(covered.batches.unwrap_or_default()).map(Ok).chain(stream::iter(rest).flatten()).boxed())
+        Ok(stream::iter(covered.parts.unwrap_or_default()).chain(stream::iter(rest)).flatten().boxed())
     }
 
     /// Executes MOVE, and returns the number of rows that FETCH would have returned.
@@ -94,9 +109,10 @@ impl CursorRows {
         self.unread.is_some()
     }
 
-    /// Returns true if the cursor can move this many rows without advancing its query.
+    /// Returns true if the cursor can move this many rows without advancing its query or reading a file.
     pub(super) fn has_rows_within(&self, distance: usize) -> bool {
-        !self.is_running() || self.position + distance <= self.produced
+        let is_produced = !self.is_running() || self.position + distance <= self.produced;
+        is_produced && !self.spooled.as_ref().is_some_and(SpooledRows::has_spilled)
     }
 
     pub(super) fn position(&self) -> Position {
@@ -114,15 +130,12 @@ impl CursorRows {
         Ok(())
     }
 
-    /// Reads all remaining rows into memory.
+    /// Reads all remaining rows, which can spill.
     pub(crate) async fn materialize(&mut self) -> Result<()> {
-        while self.read().await? {
-            if self.window_bytes > MAX_BYTES {
-                let message = "cannot run another statement while a cursor has too many unfetched rows";
-                return Err(Error::new(ErrorKind::ProgramLimit, message)
-                    .hint("Fetch the cursor's rows first, or read and write in different sessions."));
-            }
+        if self.is_running() && self.spooled.is_none() {
+            self.spooled = Some(SpooledRows::starting_at(self.produced + 1));
         }
+        while self.read().await? {}
         Ok(())
     }
 
@@ -174,10 +187,18 @@ impl CursorRows {
 
     fn backward(&mut self, count: usize, covered: &mut Covered) -> Result<()> {
         if self.scroll == Some(false) {
-            return Err(self.cannot_move_backward());
+            return Err(cannot_move_backward());
         }
         let target = self.position.saturating_sub(count);
-        (target..self.position).rev().try_for_each(|row| self.cover(row..=row, covered))?;
+        let mut end = self.position;
+        if let Some(spooled) = &self.spooled
+            && spooled.first_row < end
+        {
+            let rows = target.max(spooled.first_row)..end;
+            end = rows.start;
+            covered.add(rows.len(), || spooled.read_backward(rows));
+        }
+        (target..end).rev().try_for_each(|row| self.cover(row..=row, covered))?;
         self.position = target;
         Ok(())
     }
@@ -187,49 +208,56 @@ impl CursorRows {
         let mut next = *rows.start().max(&1);
         let last = self.produced.min(*rows.end());
         while next <= last {
-            let index = self.window.partition_point(|(first, _)| *first <= next).checked_sub(1);
-            let (first, batch) = &self.window[index.ok_or_else(|| self.cannot_move_backward())?];
-            let count = (first + batch.num_rows()).min(last + 1) - next;
-            if let Some(batches) = &mut covered.batches {
-                batches.push(batch.slice(next - first, count));
+            if let Some(spooled) = &self.spooled
+                && spooled.first_row <= next
+            {
+                covered.add(last + 1 - next, || spooled.read(next..last + 1));
+                break;
             }
-            covered.count += count;
+            let index = self.window.partition_point(|(first, _)| *first <= next).checked_sub(1);
+            let (first, batch) = &self.window[index.ok_or_else(cannot_move_backward)?];
+            let count = (first + batch.num_rows()).min(last + 1) - next;
+            covered.add(count, || stream::iter([Ok(batch.slice(next - first, count))]).boxed());
             next += count;
         }
         Ok(())
     }
 
-    /// Adds the query's next batch to the window. Returns false at the end of the query.
+    /// Reads the query's next batch. Returns false at the end of the query.
     async fn read(&mut self) -> Result<bool> {
         let Some(unread) = &mut self.unread else { return Ok(false) };
-        let next = unread.try_next().await;
-        let Ok(Some(batch)) = next else {
-            (self.unread, self.has_failed) = (None, next.is_err());
-            return next.map(|_| false);
+        let Some(batch) = unread.next().await else {
+            self.unread = None;
+            return Ok(false);
         };
+        if let Err(error) = batch.and_then(|batch| self.keep(batch)) {
+            self.unread = None;
+            self.spooled = None;
+            self.has_failed = true;
+            return Err(error);
+        }
+        Ok(true)
+    }
+
+    fn keep(&mut self, batch: RecordBatch) -> Result<()> {
         let first = self.produced + 1;
         self.produced += batch.num_rows();
+        if let Some(spooled) = &self.spooled {
+            return spooled.push(first, batch, &*self.space);
+        }
         self.window_bytes += batch.get_array_memory_size();
         self.window.push_back((first, batch));
-        while self.window_bytes > self.kept_bytes()
+        while self.window_bytes > WINDOW_BYTES
             && self.window.get(1).is_some_and(|(first, _)| *first <= self.position)
             && let Some((_, passed)) = self.window.pop_front()
         {
             self.window_bytes -= passed.get_array_memory_size();
         }
-        Ok(true)
+        Ok(())
     }
+}
 
-    fn kept_bytes(&self) -> usize {
-        if self.scroll == Some(true) { MAX_BYTES } else { DEFAULT_KEPT_BYTES }
-    }
-
-    fn cannot_move_backward(&self) -> Error {
-        if self.scroll == Some(true) {
-            let message = format!("cursor cannot scan backward over more than {} MiB of rows", MAX_BYTES >> 20);
-            return Error::new(ErrorKind::ProgramLimit, message);
-        }
-        Error::new(ErrorKind::NotInPrerequisiteState, "cursor can only scan forward")
-            .hint("Declare it with SCROLL option to enable backward scan.")
-    }
+fn cannot_move_backward() -> Error {
+    Error::new(ErrorKind::NotInPrerequisiteState, "cursor can only scan forward")
+        .hint("Declare it with SCROLL option to enable backward scan.")
 }

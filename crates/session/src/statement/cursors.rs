@@ -164,7 +164,7 @@ pub(crate) struct Declaration {
 struct Entry {
     cursor: Arc<Mutex<Cursor>>,
     declaration: Option<Declaration>,
-    /// The size of a routine's rows. A declared cursor has its own limit.
+    /// The size of a routine's rows. Those of a declared cursor count only against the memory budget.
     bytes: usize,
     /// The number of savepoints that existed when the cursor was opened. Rolling back to one of them closes it.
     savepoint_depth: usize,

@@ -28,6 +28,7 @@ pub(crate) mod routine_rows;
 pub(crate) mod routines;
 mod slot_functions;
 pub(crate) mod slots;
+mod spooled_rows;
 mod state;
 mod undo_log;
 mod view;

@@ -125,7 +125,7 @@ impl RunContext {
     }
 
     /// Returns a spill space that can outlive the statement.
-    pub(crate) fn spill_space(&self) -> Arc<dyn SpillSpace> {
+    pub fn spill_space(&self) -> Arc<dyn SpillSpace> {
         Arc::new(CursorSpace { engine: self.engine.clone(), database: self.txn.counters().database() })
     }
 

@@ -143,6 +143,23 @@ fn routines_and_new_tables_agree_with_postgresql() {
 }
 
 #[test]
+fn plain_cursors_agree_with_postgresql() {
+    compare(
+        "CREATE VIEW numbers AS SELECT g, lpad(g::text, 150) FROM generate_series(1, 34000) g",
+        &[
+            "BEGIN; DECLARE c CURSOR FOR SELECT id, v, generate_series(1, 20), left(name, 150) FROM t;
+             UPDATE t SET v = 99 WHERE id > 1590; FETCH ALL c",
+            // The last fetch begins with rows that were read before the update.
+            "COMMIT; BEGIN; DECLARE c CURSOR FOR SELECT * FROM numbers; MOVE 10 IN c;
+             UPDATE t SET v = 98 WHERE id = 1; FETCH 33000 FROM c",
+            "COMMIT; BEGIN; DECLARE c SCROLL CURSOR FOR SELECT * FROM numbers; MOVE ALL IN c;
+             FETCH BACKWARD 2000 FROM c",
+            "COMMIT; BEGIN; DECLARE c CURSOR WITH HOLD FOR SELECT * FROM numbers; COMMIT; FETCH ABSOLUTE 33999 FROM c",
+        ],
+    );
+}
+
+#[test]
 fn locking_cursors_agree_with_postgresql() {
     compare(
         "CREATE TABLE single AS SELECT 1 AS n",
