@@ -23,8 +23,10 @@ use super::reads::ReadSet;
 use super::request::{Durability, Request, Task};
 use super::scan::Scan;
 use super::shared::Shared;
+use super::site_writes::SiteWriteSet;
 use super::snapshots::Published;
 use super::space::Space;
+use super::undo;
 use super::value::StoredValue;
 use super::view::View;
 use super::writes::{KeyState, WriteSet};
@@ -197,6 +199,19 @@ impl Txn {
         }
         let newest = self.shared.published.load_full();
         newest.read(space, key)?.map(|bytes| StoredValue::committed(bytes, space)).transpose()
+    }
+
+    /// Caches the stored values of keys that the transaction will change without having read them. The committer needs
+    /// them for the undo log, and all commits would wait while it read the disk.
+    pub(crate) fn preload(&self, space: &Space, keys: &[Vec<u8>]) {
+        // A large commit reads them while it builds its files.
+        let is_large = |part: &SiteWriteSet| !part.layers.is_empty() || part.map.len() >= self.shared.options.bulk_keys;
+        if self.state.lock().writes.for_site(space).is_some_and(is_large) {
+            return;
+        }
+        let newest = self.shared.published.load_full();
+        // The committer meets any error again.
+        undo::preload(keys, |key| drop(newest.read(space, key)));
     }
 
     /// Returns a frozen view of a space as the transaction currently sees it.

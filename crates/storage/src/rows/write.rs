@@ -412,6 +412,7 @@ fn delete_in_order(context: WriteContext<'_>, keys: &mut Vec<Vec<u8>>) -> Result
         return Ok(());
     }
     keys.sort_unstable();
+    context.txn.preload(context.space, keys);
     let mut writer = context.txn.writer(context.space)?;
     keys.drain(..).try_for_each(|key| writer.delete(&key))
 }

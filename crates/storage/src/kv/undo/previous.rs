@@ -1,5 +1,5 @@
 //! Reads the previous values of many keys. A large commit often writes adjacent keys, which a scan reads much faster
-//! than lookups do.
+//! than lookups do. A small one has its values cached, so that the committer need not wait for the disk.
 
 use crate::kv::cursor;
 use crate::kv::snapshots::Published;
@@ -8,6 +8,7 @@ use atoll_model::probes;
 use fjall::Slice;
 use std::ops::Bound;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 /// The number of keys whose previous values are first sought with one scan.
 const SCAN_KEYS: usize = 128;
@@ -17,6 +18,28 @@ const SCAN_ENTRIES_PER_KEY: usize = 4;
 
 /// The size of the values at which a scan ends.
 const MAX_SCAN_BYTES: usize = 4 << 20;
+
+/// A lookup that takes this long has probably read the disk.
+const SLOW_LOOKUP: Duration = Duration::from_micros(40);
+/// The number of keys that are preloaded at first, and after each slow lookup.
+const FIRST_PRELOADED_KEYS: usize = 4;
+const NEXT_PRELOADED_KEYS: usize = 64;
+
+/// Brings the values of keys into the caches, by calling `look_up`. While they seem to be there already, it tries only
+/// a few.
+pub(crate) fn preload<K>(keys: &[K], mut look_up: impl FnMut(&K)) {
+    let mut end = FIRST_PRELOADED_KEYS;
+    for (position, key) in keys.iter().enumerate() {
+        if position >= end && !position.is_multiple_of(NEXT_PRELOADED_KEYS) {
+            continue;
+        }
+        let started_at = Instant::now();
+        look_up(key);
+        if started_at.elapsed() >= SLOW_LOOKUP {
+            end = position + NEXT_PRELOADED_KEYS;
+        }
+    }
+}
 
 /// Returns the number of keys that [`scan_previous`] needs for a scan.
 pub(crate) fn scan_keys() -> usize {
@@ -48,4 +71,27 @@ pub(super) fn scan_previous(space: &Arc<Space>, snapshot: &Arc<Published>, keys:
         }
     }
     values
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn preloaded(is_cold: impl Fn(usize) -> bool) -> Vec<usize> {
+        let mut read = Vec::with_capacity(10_000);
+        preload(&Vec::from_iter(0..10_000), |key| {
+            read.push(*key);
+            if is_cold(*key) {
+                std::thread::sleep(SLOW_LOOKUP);
+            }
+        });
+        read
+    }
+
+    #[test]
+    fn preloading_skips_keys_only_while_lookups_are_quick() {
+        let read = preloaded(|key| (6400..6500).contains(&key));
+        assert!((0..FIRST_PRELOADED_KEYS).chain(6400..6500).all(|key| read.contains(&key)));
+        assert!(read.len() < 5000, "{}", read.len());
+    }
 }
