@@ -69,6 +69,8 @@ pub struct SegmentOptions {
     /// The minimum number of rows that scans must read without a current segment, or that a load must write, before
     /// segments are built automatically.
     pub scanned_rows: u64,
+    /// The most bytes of rows for which a load or `ANALYZE` builds segments, unless scans have read those rows.
+    pub unscanned_bytes: u64,
     /// The delay before an automatic build.
     pub build_delay: Duration,
     /// The memory limit for the logs of the keys that changed since their segments were built, in bytes.
@@ -98,6 +100,7 @@ impl Default for SegmentOptions {
             segment_rows: 131_072,
             min_rows: 256,
             scanned_rows: 20_000,
+            unscanned_bytes: 2 << 30,
             build_delay: Duration::from_millis(500),
             log_bytes: 128 << 20,
             opened_at_start: 256,

@@ -16,7 +16,7 @@ use super::schedule::{Demand, Job};
 use super::segment::{Descriptor, TrackedSegment};
 use crate::columns::{ColumnScan, SegmentWriter};
 use crate::error::io_error;
-use crate::kv::{KeySpan, Slice, Store, TrackedRange, TxnOptions, View};
+use crate::kv::{FragmentSize, KeySpan, Slice, Store, TrackedRange, TxnOptions, View};
 use atoll_model::{Error, ErrorKind, Result};
 use atoll_scheduler::BulkThread;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -53,9 +53,32 @@ impl Builder {
         while let Some(job) = self.directory.scheduler.next_job() {
             match job {
                 Job::Sweep => self.directory.sweep(),
+                Job::Build(demand) if !self.is_justified(&demand) => self.decline(demand),
                 Job::Build(demand) if !demand.waiters.is_empty() => self.serve(demand),
                 Job::Build(demand) => self.examine(demand),
             }
+        }
+    }
+
+    /// Returns the approximate size of the rows that are in no segment.
+    fn uncovered(&self, replica: &Replica) -> FragmentSize {
+        let all = self.store.fragment_size(&replica.space, replica.fragment);
+        let rows = all.rows.saturating_sub(self.directory.covered_rows(replica.key()));
+        FragmentSize { rows, bytes: (all.bytes / all.rows.max(1)).saturating_mul(rows), ..all }
+    }
+
+    /// Returns false for a large build that no scans have asked for. Many large tables are only read by key, and
+    /// segments can double their space.
+    fn is_justified(&self, demand: &Demand) -> bool {
+        let uncovered = self.uncovered(&demand.replica);
+        uncovered.bytes <= self.directory.options.unscanned_bytes || demand.scanned >= uncovered.rows / 2
+    }
+
+    fn decline(&self, demand: Demand) {
+        self.directory.scheduler.postpone(&demand, None);
+        for waiter in demand.waiters {
+            // The statement may have been cancelled.
+            let _ = waiter.send(Ok(()));
         }
     }
 
@@ -63,8 +86,7 @@ impl Builder {
     fn examine(&self, demand: Demand) {
         let replica = &demand.replica;
         let scheduler = &self.directory.scheduler;
-        let rows = self.store.fragment_size(&replica.space, replica.fragment).rows;
-        let uncovered = rows.saturating_sub(self.directory.covered_rows(replica.key()));
+        let uncovered = self.uncovered(replica).rows;
         if demand.scanned == 0 && uncovered <= demand.loaded / 2 {
             if demand.loaded_at.is_some_and(|loaded_at| loaded_at.elapsed() < LOAD_COMMIT_TIMEOUT) {
                 scheduler.postpone(&demand, Some(LOAD_COMMIT_INTERVAL));

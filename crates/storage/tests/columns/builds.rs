@@ -19,6 +19,26 @@ async fn loads_and_scans_cause_builds() -> TestResult {
 }
 
 #[tokio::test]
+async fn large_table_gets_segments_only_after_a_scan() -> TestResult {
+    let dir = tempfile::tempdir()?;
+    let mut options = manual();
+    options.segments.unscanned_bytes = 1000;
+    let fixture = Fixture::open(dir.path(), options)?;
+    let covered_after_analyze = async || -> TestResult<u64> {
+        fixture.segments.analyze(fixture.replica()).await?;
+        Ok(fixture.segments.covered_rows(&fixture.space, 1))
+    };
+    fixture.commit(0..500, Some(1)).await?;
+    fixture.segments.note_load(fixture.replica(), 500);
+    assert_eq!(covered_after_analyze().await?, 0);
+    assert_eq!(fixture.check()?, 500);
+    assert_eq!(covered_after_analyze().await?, 500);
+    fixture.commit(500..510, Some(1)).await?;
+    assert_eq!(covered_after_analyze().await?, 510, "a small addition needs no scan");
+    Ok(())
+}
+
+#[tokio::test]
 async fn long_scan_of_an_index_causes_a_build() -> TestResult {
     let dir = tempfile::tempdir()?;
     let mut fixture = Fixture::open(dir.path(), automatic())?;
