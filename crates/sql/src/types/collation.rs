@@ -76,9 +76,7 @@ impl Collation {
     /// Returns the default collation of a database, unless it compares bytewise.
     pub fn of_database(locale: &DatabaseLocale) -> Option<Collation> {
         let order = SmolStr::from(locale.order.as_deref()?);
-        // The C library's locales map case like `C.UTF-8`, apart from those with a dotless i.
-        let maps_case = locale.icu || ["tr_", "az_"].into_iter().any(|language| locale.ctype.starts_with(language));
-        let case_locale = maps_case.then(|| order.clone());
+        let case_locale = locale.case_locale().map(SmolStr::from);
         Some(Collation { locale: Some(order), case_locale, ..Collation::standard(DEFAULT) })
     }
 

@@ -50,6 +50,15 @@ pub struct DatabaseLocale {
     pub order: Option<String>,
 }
 
+impl DatabaseLocale {
+    /// Returns the ICU locale that maps the case of strings, or `None` if they are mapped like `C.UTF-8`.
+    pub fn case_locale(&self) -> Option<&str> {
+        // The C library's locales map case like `C.UTF-8`, apart from those with a dotless i.
+        let maps_case = self.icu || ["tr_", "az_"].into_iter().any(|language| self.ctype.starts_with(language));
+        self.order.as_deref().filter(|_| maps_case)
+    }
+}
+
 impl Database {
     /// Returns LC_COLLATE and LC_CTYPE.
     pub fn locale_names(&self) -> [&str; 2] {
@@ -214,6 +223,11 @@ impl Databases {
     /// Returns the ICU locale of a database's default collation, or `None` if that compares bytewise.
     pub fn default_order(&self, database: DatabaseId) -> Option<&str> {
         self.get(&database)?.locale.as_ref()?.order.as_deref()
+    }
+
+    /// Returns the [locale that maps case](DatabaseLocale::case_locale) in a database's default collation.
+    pub(crate) fn default_case_locale(&self, database: DatabaseId) -> Option<&str> {
+        self.get(&database)?.locale.as_ref()?.case_locale()
     }
 
     pub(crate) fn put(&mut self, database: Database) -> Result<()> {

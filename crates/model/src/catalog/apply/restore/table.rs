@@ -78,7 +78,9 @@ pub(super) fn install(
     catalog.names.insert(name.clone(), NamedObject::Table(id));
     let database = catalog.schemas.database_of(name.schema());
     let original = source.tables.get(&old_id).map_or(database, |old| source.schemas.database_of(old.name.schema()));
-    if catalog.databases.default_order(database) != source.databases.default_order(original) {
+    if catalog.databases.default_order(database) != source.databases.default_order(original)
+        || catalog.databases.default_case_locale(database) != source.databases.default_case_locale(original)
+    {
         let message = format!("cannot restore table \"{name}\" into a database with another default collation");
         return Err(Error::new(ErrorKind::CollationMismatch, message)
             .detail("Its constraints and indexes can depend on the collation.")

@@ -279,6 +279,28 @@ fn restored_table_follows_the_functions_and_extensions_of_the_target() {
 }
 
 #[test]
+fn restored_table_needs_the_same_case_mapping() {
+    let atoll = Atoll::start();
+    let vault = Vault::new();
+    let admin = &mut connect(&atoll);
+    run(admin, "CREATE DATABASE turkish LOCALE 'tr_TR.UTF-8'");
+    run(admin, "CREATE DATABASE same LOCALE 'tr_TR.utf8'");
+    run(admin, "CREATE DATABASE mixed LC_COLLATE 'tr_TR.UTF-8' LC_CTYPE 'en_US.UTF-8'");
+    let connect_to = |database: &str| Client::connect(atoll.address(), "atoll", database).expect("should connect");
+    run(
+        &mut connect_to("turkish"),
+        "CREATE TABLE t (s text, lowered text GENERATED ALWAYS AS (lower(s)) STORED); INSERT INTO t VALUES ('I')",
+    );
+    run(admin, &format!("BACKUP TO {}", vault.url));
+
+    let restore = format!("RESTORE TABLE turkish.public.t FROM {}", vault.url);
+    assert_eq!(expect_sql_error(&mut connect_to("mixed"), &restore).0, "42P21");
+    let same = &mut connect_to("same");
+    run(same, &restore);
+    assert_eq!(rows(same, "SELECT lowered, lower(s) FROM t"), ["ı,ı"]);
+}
+
+#[test]
 fn restores_one_table_beside_the_original() {
     let atoll = Atoll::start();
     let vault = Vault::new();
