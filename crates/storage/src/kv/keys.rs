@@ -134,3 +134,13 @@ pub(crate) fn upper_bound(bound: Bound<&[u8]>) -> Bound<Slice> {
         bound => bound.map(Slice::new),
     }
 }
+
+/// Returns the first `N` bytes, padded with zeros.
+#[inline]
+pub(super) fn padded<const N: usize>(bytes: &[u8]) -> [u8; N] {
+    bytes.first_chunk().copied().unwrap_or_else(|| {
+        let mut padded = [0; N];
+        padded[..bytes.len()].copy_from_slice(bytes);
+        padded
+    })
+}

@@ -4,6 +4,7 @@
 //! Invariant: entries are grouped by index, and each group knows its key range. A read outside all these ranges, such
 //! as the uniqueness check of a row, sorts nothing. Test: `sorts_like_a_set`.
 
+use super::keys::padded;
 use super::sorted::{INDEX_PREFIX_LEN, SortedMap};
 use super::spill::{ENTRY_HEADER_BYTES, entries, push_entry};
 use std::collections::BTreeMap;
@@ -28,15 +29,6 @@ impl<'a> SortItem<'a> {
     fn entry(&self) -> (&'a [u8], &'a [u8]) {
         entries(self.block).next().unwrap_or_default()
     }
-}
-
-/// Returns the first `N` bytes, padded with zeros.
-fn padded<const N: usize>(bytes: &[u8]) -> [u8; N] {
-    bytes.first_chunk().copied().unwrap_or_else(|| {
-        let mut padded = [0; N];
-        padded[..bytes.len()].copy_from_slice(bytes);
-        padded
-    })
 }
 
 /// The entries of one index, in blocks of the [spill format](entries).

@@ -6,6 +6,7 @@
 
 use super::layer::{Data, Layer};
 use super::versions::{self, Version};
+use crate::kv::keys::padded;
 use crate::kv::sorted::{Cursor, SortedMap};
 use crate::kv::spill::SpillCursor;
 use fjall::Slice;
@@ -87,6 +88,13 @@ pub(crate) struct Write<'a> {
     pub(crate) is_change: bool,
 }
 
+/// A source and the first bytes of its current key. They decide most comparisons, without a visit to the source.
+#[derive(Clone, Copy)]
+struct Head {
+    bytes: u128,
+    source: usize,
+}
+
 /// A cursor that starts before its first key. It is also an iterator over copies of the keys and payloads.
 pub(crate) struct Merge {
     /// Oldest first.
@@ -94,7 +102,7 @@ pub(crate) struct Merge {
     /// The sources that are at the current key, newest first.
     current: Vec<usize>,
     /// The other sources that have not ended, sorted so that the next one is last.
-    waiting: Vec<usize>,
+    waiting: Vec<Head>,
     reverse: bool,
 }
 
@@ -117,31 +125,39 @@ impl Merge {
                     continue;
                 }
                 // Rows that were written in key order come from one source for a long time.
-                let is_next = self.waiting.last().is_none_or(|next| self.compare(source, *next).is_lt());
+                let is_next = self.waiting.last().is_none_or(|next| self.compare(self.head(source), *next).is_lt());
                 if is_next && self.current.is_empty() && self.sources[source].is_live() {
                     self.current.push(source);
                     return Ok(true);
                 }
-                let comes_later = |other: &usize| self.compare(*other, source).then(source.cmp(other)).is_gt();
+                let head = self.head(source);
+                let comes_later = |other: &Head| self.compare(*other, head).then(source.cmp(&other.source)).is_gt();
                 let position = self.waiting.partition_point(comes_later);
-                self.waiting.insert(position, source);
+                self.waiting.insert(position, head);
             }
             let Some(newest) = self.waiting.pop() else { return Ok(false) };
-            self.current.push(newest);
-            let sources = &self.sources;
-            while let Some(older) = self.waiting.pop_if(|other| sources[*other].key() == sources[newest].key()) {
-                self.current.push(older);
+            self.current.push(newest.source);
+            while let Some(&older) = self.waiting.last()
+                && self.compare(older, newest).is_eq()
+            {
+                self.waiting.pop();
+                self.current.push(older.source);
             }
-            if self.current.iter().any(|source| sources[*source].is_live()) {
+            if self.current.iter().any(|source| self.sources[*source].is_live()) {
                 return Ok(true);
             }
         }
     }
 
+    #[inline]
+    fn head(&self, source: usize) -> Head {
+        Head { bytes: u128::from_be_bytes(padded(self.sources[source].key())), source }
+    }
+
     /// Compares the keys of two sources in the order of the merge.
     #[inline]
-    fn compare(&self, a: usize, b: usize) -> Ordering {
-        let order = self.sources[a].key().cmp(self.sources[b].key());
+    fn compare(&self, a: Head, b: Head) -> Ordering {
+        let order = a.bytes.cmp(&b.bytes).then_with(|| self.sources[a.source].key().cmp(self.sources[b.source].key()));
         if self.reverse { order.reverse() } else { order }
     }
 
