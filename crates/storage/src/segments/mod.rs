@@ -122,7 +122,8 @@ impl Segments {
         inspect::split_keys(&self.directory, &replica, &self.newest_view(&replica.space), &span, parts)
     }
 
-    /// Builds the missing and stale segments of a replica's committed rows, ahead of all automatic builds.
+    /// Builds the missing and stale segments of a replica's committed rows, ahead of all automatic builds. It builds
+    /// none if more than `unscanned_bytes` lack them, and scans have not read half as many rows.
     ///
     /// # Errors
     /// `DiskFull`, `DataCorrupted`, `Io` or `AdminShutdown`. Scans are not affected.

@@ -40,6 +40,12 @@ impl Load {
         }
     }
 
+    /// Adds `total` thousandths of another load, with their share of its waits for the disk.
+    pub(super) fn add_part_of(&mut self, other: Load, total: u32) {
+        self.total += total;
+        self.disk += total * other.disk_percent() / 100;
+    }
+
     pub(super) fn is_idle(self) -> bool {
         self.total < IDLE_THRESHOLD
     }

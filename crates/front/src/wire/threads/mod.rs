@@ -231,7 +231,7 @@ async fn monitor_load(pool: Arc<Pool>, thread_index: usize) {
         if let Some(Migration { to, count, load }) = thread.begin_tick(migration) {
             // Add the migrating load to the target thread's load now. Otherwise other threads might also choose that
             // target before it has measured the increase.
-            pool.threads[to].load.lock().total += load;
+            pool.threads[to].load.lock().add_part_of(smoothed, load);
             pool.threads[to].wake_monitor.notify_one();
             if count != ALL_ACTIVE {
                 cooldown = COOLDOWN_TICKS;
