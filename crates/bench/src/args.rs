@@ -64,6 +64,9 @@ pub struct BenchArgs {
     /// Run `large` or `neighbors` on three nodes, beside PostgreSQL with two standbys
     #[arg(long)]
     pub(crate) cluster: bool,
+    /// Keep the databases of `large` or an analytical benchmark in this directory, and reuse those that it has
+    #[arg(long, value_name = "DIR", conflicts_with = "cluster")]
+    pub(crate) keep: Option<PathBuf>,
     #[command(flatten)]
     pub(crate) statements: StatementsArgs,
     #[command(flatten)]
@@ -186,9 +189,6 @@ pub struct AnalyticsArgs {
     /// The numbers of the queries to run [default: all]
     #[arg(long, value_delimiter = ',', value_name = "NUMBERS")]
     pub(crate) queries: Vec<usize>,
-    /// Keep the databases in this directory, and reuse those that it has
-    #[arg(long, value_name = "DIR")]
-    pub(crate) keep: Option<PathBuf>,
     /// Create the secondary indexes after loading the rows
     #[arg(long)]
     pub(crate) indexes_last: bool,

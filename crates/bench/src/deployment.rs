@@ -2,6 +2,7 @@
 //!
 //! Invariant: a replicated system has three replicas before it is used, and flushes each commit on two of them.
 
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use crate::error::{BenchError, unexpected};
@@ -66,10 +67,22 @@ pub struct Deployment {
 impl Deployment {
     /// Starts the servers. They share `memory` bytes, or the `shared_buffers` of the baseline.
     pub async fn start(system: System, baseline: Baseline<'_>, memory: u64) -> Result<Self, BenchError> {
+        Self::start_in(None, system, baseline, memory).await
+    }
+
+    /// Like [`Self::start`], but a single server can have a directory that outlives it.
+    pub async fn start_in(
+        directory: Option<&Path>,
+        system: System,
+        baseline: Baseline<'_>,
+        memory: u64,
+    ) -> Result<Self, BenchError> {
         let servers = match system {
-            System::Postgres => vec![baseline.start(&[]).await?],
+            System::Postgres => vec![baseline.start_in(directory, &[]).await?],
             System::ReplicatedPostgres => start_replicated_postgres(baseline).await?,
-            System::Standalone => vec![Server::atoll_with(&["--limits-total-memory", &memory.to_string()]).await?],
+            System::Standalone => {
+                vec![Server::atoll_in(directory, &["--limits-total-memory", &memory.to_string()]).await?]
+            }
             System::DefaultCluster => start_default_cluster(memory).await?,
             System::ShardedCluster => {
                 let nodes = start_spread_cluster(memory).await?;

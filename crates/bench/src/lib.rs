@@ -21,6 +21,7 @@ mod everyday;
 mod halves;
 mod http;
 mod kafka;
+mod kept;
 mod large;
 mod latency_log;
 mod leaderless;

@@ -81,13 +81,15 @@ pub struct Process {
     /// The signal that stops the process.
     signal: &'static str,
     data: TempDir,
+    /// The directory that has the data instead, and outlives the process.
+    kept: Option<PathBuf>,
 }
 
 impl Process {
     /// Spawns the process.
     pub fn start(mut command: Command, signal: &'static str, data: TempDir) -> io::Result<Self> {
         let child = command.stdin(Stdio::null()).spawn()?;
-        Ok(Self { command, child, signal, data })
+        Ok(Self { command, child, signal, data, kept: None })
     }
 
     /// Returns the process ID.
@@ -95,9 +97,9 @@ impl Process {
         self.child.id()
     }
 
-    /// Returns the temporary directory of the process.
+    /// Returns the directory with the data of the process.
     pub fn directory(&self) -> &Path {
-        self.data.path()
+        self.kept.as_deref().unwrap_or(self.data.path())
     }
 
     /// Kills the process with SIGKILL.
@@ -173,7 +175,7 @@ impl Server {
             .args(flags);
         let mut server = Self::start_and_wait("Atoll", port, command, data, "atoll").await?;
         server.http_port = http_port;
-        Ok(server)
+        Ok(server.kept_in(directory))
     }
 
     /// Starts a new PostgreSQL server, overriding the defaults with `settings`.
@@ -227,7 +229,14 @@ impl Server {
             .args(settings.iter().flat_map(|setting| ["-c", setting]))
             .stdout(log.try_clone()?)
             .stderr(log);
-        Self::start_and_wait("PostgreSQL", port, command, data, "postgres").await
+        Ok(Self::start_and_wait("PostgreSQL", port, command, data, "postgres").await?.kept_in(directory))
+    }
+
+    fn kept_in(mut self, directory: Option<&Path>) -> Self {
+        if let Some(process) = &mut self.process {
+            process.kept = directory.map(Path::to_path_buf);
+        }
+        self
     }
 
     /// Creates a handle to a server that is started and stopped elsewhere.

@@ -12,11 +12,12 @@ use atoll_cli::free_port::free_port;
 use futures::future::try_join_all;
 
 use super::results::{Row, are_permutations, difference};
-use super::workload::{LOADED, Workload, prepare};
+use super::workload::Workload;
 use super::{Data, Engine, load};
 use crate::args::BenchArgs;
 use crate::comparison::Comparison;
 use crate::error::BenchError;
+use crate::kept::{LOADED, prepare};
 use crate::local_cluster::{
     check_count, let_leaders_follow_clients, retry_until_ok, spread_new_tables, wait_for_default_groups,
 };
@@ -123,7 +124,7 @@ pub async fn run(
 ) -> Result<Vec<Table>, BenchError> {
     let options = &args.analytics;
     let temporary = tempfile::TempDir::with_prefix("atoll-bench-")?;
-    let root = options.root(&workload, temporary.path())?;
+    let root = args.root(&workload, temporary.path())?;
     let queries = options.selected_queries(&workload);
 
     let home = prepare(&root, "Atoll")?;

@@ -16,10 +16,11 @@ use std::time::{Duration, Instant};
 
 use crate::args::{AnalyticsArgs, BenchArgs, Part};
 use crate::error::BenchError;
+use crate::kept::{LOADED, prepare};
 use crate::report::Table;
 use crate::servers::{Baseline, Server};
 use series::Series;
-use workload::{LOADED, Update, prepare};
+use workload::Update;
 
 pub use duckdb::DuckDb;
 pub use engine::{Data, Engine, Lines, load};
@@ -31,12 +32,14 @@ const ROWS_PER_UPDATE: u32 = 50;
 /// The fraction of `--seconds` for which a query is repeated to measure its CPU time.
 const CPU_ROUND_DIVISOR: u32 = 20;
 
-impl AnalyticsArgs {
+impl BenchArgs {
     /// Returns the directory for the databases of a workload.
     fn root(&self, workload: &Workload, temporary: &Path) -> Result<PathBuf, BenchError> {
         Ok(std::path::absolute(self.keep.as_deref().unwrap_or(temporary))?.join(&workload.directory))
     }
+}
 
+impl AnalyticsArgs {
     fn selected_queries(&self, workload: &Workload) -> Vec<(String, String)> {
         let selected =
             (1..).zip(&workload.queries).filter(|(n, _)| self.queries.is_empty() || self.queries.contains(n));
@@ -50,7 +53,7 @@ pub async fn run(workload: Workload, args: &BenchArgs, baseline: Baseline<'_>) -
     let temporary = tempfile::TempDir::with_prefix("atoll-bench-")?;
     // PostgreSQL may run as another user.
     fs::set_permissions(temporary.path(), fs::Permissions::from_mode(0o755))?;
-    let root = options.root(&workload, temporary.path())?;
+    let root = args.root(&workload, temporary.path())?;
     let queries = options.selected_queries(&workload);
     let includes = |part| !options.skip.contains(&part);
 

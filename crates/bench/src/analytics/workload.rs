@@ -1,13 +1,7 @@
-//! Describes an analytical workload, and prepares an engine for it.
-
-use std::fs;
-use std::path::{Path, PathBuf};
+//! Describes an analytical workload.
 
 use super::engine::Data;
 use crate::error::BenchError;
-
-/// The file that marks the directory of an engine as completely loaded.
-pub(super) const LOADED: &str = "loaded";
 
 /// Returns a statement that changes this many random rows, and no query's result.
 pub(super) type Update = Box<dyn Fn(u32) -> String>;
@@ -35,14 +29,4 @@ pub struct Workload {
     pub update: Option<Update>,
     /// What to compare.
     pub measure: Measure,
-}
-
-/// Returns the directory of an engine, after emptying it if its load was interrupted.
-pub(super) fn prepare(root: &Path, engine: &str) -> Result<PathBuf, BenchError> {
-    let directory = root.join(engine);
-    if directory.exists() && !directory.join(LOADED).exists() {
-        fs::remove_dir_all(&directory)?;
-    }
-    fs::create_dir_all(&directory)?;
-    Ok(directory)
 }

@@ -12,7 +12,7 @@ mod processes;
 mod results;
 mod subject;
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use atoll_cli::term::thousands;
 
@@ -20,6 +20,7 @@ use crate::args::{BenchArgs, Phase, selected};
 use crate::deployment::{Deployment, REPLICAS, System};
 use crate::disk;
 use crate::error::BenchError;
+use crate::kept;
 use crate::local_cluster::describe_postgres;
 use crate::report::Table;
 use crate::servers::Baseline;
@@ -42,7 +43,8 @@ pub async fn run(args: &BenchArgs, bin: &Path, caches: fn(u64) -> u64) -> (Table
         phases.retain(|phase| *phase != Phase::Rebuild);
         results.note("**Skipped:** the rebuild of a member needs `--cluster`.");
     }
-    let plan = Plan { args, bin, phases, memory: u64::from(args.large.memory) << 20 };
+    let kept = args.keep.as_deref().map(|directory| directory.join(format!("large-{}", args.large.size)));
+    let plan = Plan { args, bin, phases, kept, memory: u64::from(args.large.memory) << 20 };
     let outcome = disk::guard(plan.expected_bytes(), Box::pin(plan.measure(caches, &mut results))).await;
     let servers = if args.cluster { "three servers" } else { "one server" };
     let accounts = thousands(plan.dataset().accounts().into());
@@ -55,6 +57,8 @@ struct Plan<'a> {
     args: &'a BenchArgs,
     bin: &'a Path,
     phases: Vec<Phase>,
+    /// The directory of databases that outlive the run.
+    kept: Option<PathBuf>,
     /// The bytes of each server.
     memory: u64,
 }
@@ -80,7 +84,13 @@ impl Plan<'_> {
     fn expected_bytes(&self) -> u64 {
         let servers = self.servers_per_system() as f64 * self.concurrent_systems() as f64;
         let backups = if self.phases.contains(&Phase::Backup) { 1.0 } else { 0.0 };
-        (self.table_bytes() * (servers * SPACE_FACTOR + backups)) as u64
+        let total = (self.table_bytes() * (servers * SPACE_FACTOR + backups)) as u64;
+        total.saturating_sub(self.kept.as_deref().map_or(0, disk::used_bytes))
+    }
+
+    fn kept_directory(&self, system: System) -> Result<Option<PathBuf>, BenchError> {
+        let engine = if system.is_postgres() { "PostgreSQL" } else { "Atoll" };
+        self.kept.as_deref().map(|root| kept::prepare(&std::path::absolute(root)?, engine)).transpose()
     }
 
     async fn measure(&self, caches: fn(u64) -> u64, results: &mut Results) -> Result<(), BenchError> {
@@ -96,12 +106,13 @@ impl Plan<'_> {
         for systems in pair.chunks(self.concurrent_systems()) {
             let mut subjects = vec![];
             for &system in systems {
-                let deployment = Deployment::start(system, baseline, self.memory * servers).await?;
+                let kept = self.kept_directory(system)?;
+                let deployment = Deployment::start_in(kept.as_deref(), system, baseline, self.memory * servers).await?;
                 if system.is_postgres() {
                     let description = describe_postgres(deployment.first()).await?;
                     harness.results.note(format!("The baseline is {description}."));
                 }
-                subjects.push(Subject::new(deployment, limit)?);
+                subjects.push(Subject::new(deployment, limit, kept)?);
             }
             harness.measure(&mut subjects, &self.phases).await?;
         }

@@ -57,8 +57,11 @@ pub(super) struct Harness<'a> {
 impl Harness<'_> {
     /// Loads the tables, runs the phases and verifies the tables.
     pub(super) async fn measure(&mut self, subjects: &mut [Subject], phases: &[Phase]) -> Result<(), BenchError> {
-        for subject in subjects.iter() {
-            self.load(subject).await?;
+        for subject in subjects.iter_mut() {
+            if !subject.resume().await? {
+                self.load(subject).await?;
+                subject.mark_loaded()?;
+            }
         }
         for phase in phases {
             match phase {

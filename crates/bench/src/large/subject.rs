@@ -2,6 +2,7 @@
 //!
 //! Invariant: between steps, `transfers` is the exact number of committed TPC-B transactions.
 
+use std::path::PathBuf;
 use std::pin::pin;
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -12,6 +13,7 @@ use super::monitor::{MemoryLimit, Monitor};
 use super::processes;
 use crate::deployment::Deployment;
 use crate::error::{BenchError, unexpected};
+use crate::kept::LOADED;
 use crate::local_cluster::{query_values, retry_until_ok};
 use crate::pgbench::PROCESSED;
 use crate::program::{self, number_after};
@@ -26,13 +28,33 @@ pub(super) struct Subject {
     pub(super) deployment: Deployment,
     /// Is dropped after the servers, because a cgroup with processes cannot be removed.
     pub(super) monitor: Monitor,
+    /// The directory of its database, if that outlives the run.
+    kept: Option<PathBuf>,
     transfers: usize,
 }
 
 impl Subject {
-    pub(super) fn new(deployment: Deployment, limit: MemoryLimit<'_>) -> Result<Self, BenchError> {
+    pub(super) fn new(
+        deployment: Deployment,
+        limit: MemoryLimit<'_>,
+        kept: Option<PathBuf>,
+    ) -> Result<Self, BenchError> {
         let monitor = Monitor::start(&deployment.servers, limit)?;
-        Ok(Self { deployment, monitor, transfers: 0 })
+        Ok(Self { deployment, monitor, kept, transfers: 0 })
+    }
+
+    /// Continues with the tables of an earlier run. Returns false if there are none.
+    pub(super) async fn resume(&mut self) -> Result<bool, BenchError> {
+        if !self.kept.as_ref().is_some_and(|directory| directory.join(LOADED).exists()) {
+            return Ok(false);
+        }
+        self.transfers = dataset::count_transfers(self.deployment.first(), 0..=usize::MAX).await?;
+        Ok(true)
+    }
+
+    /// Lets later runs use the tables, if they are kept.
+    pub(super) fn mark_loaded(&self) -> Result<(), BenchError> {
+        Ok(self.kept.iter().try_for_each(|directory| std::fs::write(directory.join(LOADED), ""))?)
     }
 
     /// Returns the server to which the clients connect.

@@ -88,6 +88,20 @@ fn small_bench(bin: &Path, arguments: &[&str]) -> io::Result<(bool, String)> {
     Ok((output.status.success(), String::from_utf8_lossy(&output.stdout).into_owned()))
 }
 
+#[test]
+fn large_reuses_kept_databases() -> io::Result<()> {
+    let bin = require!(postgres_programs(), "PostgreSQL");
+    let kept = tempfile::tempdir()?;
+    std::fs::set_permissions(kept.path(), Permissions::from_mode(0o755))?;
+    let keep = format!("--keep={}", kept.path().display());
+    for must_load in [true, false] {
+        let (succeeded, report) = small_bench(&bin, &["large", "--size=0.01", "--phases=tpcb", &keep])?;
+        assert!(succeeded && report.contains("TPC-B"), "{report}");
+        assert_eq!(report.contains("load, s"), must_load, "{report}");
+    }
+    Ok(())
+}
+
 /// Checks that `large` has measured both systems, and that these measurements are among its results.
 fn check_large(arguments: &[&str], measurements: &[&str]) -> io::Result<()> {
     let bin = require!(postgres_programs(), "PostgreSQL");
