@@ -248,6 +248,10 @@ pub trait Session: Send {
     /// from [`Prepared::columns`] if DDL has committed meanwhile, which otherwise fails the statement.
     fn accept_any_columns(&mut self);
 
+    /// Takes the remaining rows of the last statement, if the caller may execute others before it reads them. Returns a
+    /// stream of the same rows, which those statements do not affect.
+    fn suspend_result(&mut self, rows: BatchStream) -> BatchStream;
+
     /// Reports a statement as active again, because the caller continues to read its result after a pause.
     fn resume_statement(&mut self, prepared: &Prepared);
 

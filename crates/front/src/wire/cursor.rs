@@ -6,6 +6,7 @@ use std::vec;
 use atoll_model::Value;
 use atoll_ports::session::{BatchStream, ResultColumn};
 
+use super::workers::OffloadingSession;
 use crate::cells::Column;
 
 /// The rows of a result that remain to be sent.
@@ -22,6 +23,14 @@ impl Cursor {
 
     pub(super) fn batches(columns: Arc<[ResultColumn]>, stream: BatchStream, tag: &'static str) -> Self {
         Cursor { columns, tag, source: Source::Batches { stream, current: Vec::new(), next: 0, len: 0 } }
+    }
+
+    /// Protects the remaining rows from the statements that the client runs before it fetches them.
+    pub(super) fn suspend(mut self, session: &mut OffloadingSession) -> Self {
+        if let Source::Batches { stream, current, next, len } = self.source {
+            self.source = Source::Batches { stream: session.suspend_result(stream), current, next, len };
+        }
+        self
     }
 }
 

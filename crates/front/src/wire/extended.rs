@@ -181,6 +181,7 @@ impl Connection {
         // Remove the portal while it runs, so that an error cannot leave a partially read portal behind.
         let mut portal = self.portals.remove(name).ok_or_else(|| no_portal(name))?;
         let state = std::mem::replace(&mut portal.state, PortalState::Done);
+        let is_resumed = matches!(state, PortalState::Open(_));
         let statement = &portal.statement;
         let formats = &portal.formats;
         self.needs_sync = true;
@@ -226,7 +227,8 @@ impl Connection {
             let progress = self.fetch(&mut cursor, formats, max_rows).await?;
             // Drop a finished cursor to release its engine resources. Executing the portal again returns no rows.
             portal.state = PortalState::Open(match progress {
-                Progress::Suspended => cursor,
+                Progress::Suspended if is_resumed => cursor,
+                Progress::Suspended => cursor.suspend(&mut self.session),
                 Progress::Finished => Cursor::rows(cursor.columns, Vec::new(), cursor.tag),
             });
         }

@@ -8,7 +8,7 @@
 use atoll_model::{Error, Result, Value, Zone, effort};
 use atoll_ports::scheduler::{Owner, Work};
 use atoll_ports::session::{
-    Execution, Notice, ParameterType, Parsed, Prepared, ReplicationReply, ResultColumn, RowSink, Session,
+    BatchStream, Execution, Notice, ParameterType, Parsed, Prepared, ReplicationReply, ResultColumn, RowSink, Session,
     TransactionStatus,
 };
 use atoll_ports::task::{Task, TaskError, TaskScope};
@@ -204,6 +204,13 @@ impl OffloadingSession {
     pub(super) fn accept_any_columns(&mut self) {
         if let Some(session) = &mut self.session {
             session.accept_any_columns();
+        }
+    }
+
+    pub(super) fn suspend_result(&mut self, rows: BatchStream) -> BatchStream {
+        match &mut self.session {
+            Some(session) => session.suspend_result(rows),
+            None => rows,
         }
     }
 

@@ -4,6 +4,7 @@
 //! the query. Any other statement may write or take a newer snapshot, so the remaining rows are first materialized.
 //! Tests: `plain_cursors_agree_with_postgresql`.
 
+use super::suspended::SuspendedResults;
 use crate::routines;
 use crate::statement::cursor_rows::CursorRows;
 use crate::statement::cursors::{Cursor, Declaration, DeclaredRows, OpenCursors};
@@ -23,6 +24,7 @@ const MAX_CURSORS: usize = 256;
 /// Runs the client's statements on the session's cursors, and closes them when the session ends.
 pub(super) struct Cursors {
     session: Arc<SessionState>,
+    pub(super) suspended: SuspendedResults,
 }
 
 impl Drop for Cursors {
@@ -33,7 +35,7 @@ impl Drop for Cursors {
 
 impl Cursors {
     pub(super) fn new(session: Arc<SessionState>) -> Self {
-        Cursors { session }
+        Cursors { session, suspended: SuspendedResults::default() }
     }
 
     pub(super) fn lock(&self) -> MutexGuard<'_, OpenCursors> {
@@ -115,16 +117,19 @@ impl Cursors {
     }
 
     pub(super) fn close_without_hold(&mut self) {
+        self.suspended.clear();
         self.session.cursors.if_used(OpenCursors::close_without_hold);
     }
 
     pub(super) fn end_transaction(&mut self, committed: bool) {
+        self.suspended.clear();
         self.session.cursors.if_used(|cursors| cursors.end_transaction(committed));
         self.session.nesting.trackers.end_transaction(committed);
     }
 
-    /// Materializes all open cursors, so that later statements cannot affect them.
+    /// Materializes all open cursors and suspended results, so that later statements cannot affect them.
     pub(super) async fn materialize(&mut self) -> Result<()> {
+        self.suspended.materialize().await?;
         if self.is_empty() {
             return Ok(());
         }

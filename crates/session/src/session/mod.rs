@@ -24,6 +24,7 @@ mod set;
 mod shipping;
 mod show;
 mod snapshot;
+mod suspended;
 mod template;
 mod timer;
 mod transaction;
@@ -48,8 +49,8 @@ use atoll_ports::interrupt::{interruptible, uninterruptible};
 use atoll_ports::mailbox::Mailbox;
 use atoll_ports::scheduler::{Owner, OwnerHandle};
 use atoll_ports::session::{
-    Canceller, Execution, Notice, ParameterType, Parsed, Prepared, ReplicationReply, RequestKey, ResultColumn, RowSink,
-    Session, StoredResponse, TransactionStatus, Usage,
+    BatchStream, Canceller, Execution, Notice, ParameterType, Parsed, Prepared, ReplicationReply, RequestKey,
+    ResultColumn, RowSink, Session, StoredResponse, TransactionStatus, Usage,
 };
 use atoll_ports::site::ReadConsistency;
 use atoll_query::authorization::SuperuserCache;
@@ -310,6 +311,9 @@ impl Session for SqlSession {
             Some(plan) => plan.is_likely_short(),
             None => control::is_short(&bound.syntax.statement),
         };
+        if !self.cursors.suspended.is_empty() {
+            return false;
+        }
         let catalog = self.block.catalog();
         let identity = self.block.identity();
         if !self.cursors.is_empty() {
@@ -377,6 +381,12 @@ impl Session for SqlSession {
 
     fn accept_any_columns(&mut self) {
         self.block.accepts_any_columns = true;
+    }
+
+    fn suspend_result(&mut self, rows: BatchStream) -> BatchStream {
+        let Some(txn) = self.block.current.txn() else { return rows };
+        let space = self.block.context(txn.clone(), Vec::new()).run_context().spill_space();
+        self.cursors.suspended.add(rows, space)
     }
 
     fn resume_statement(&mut self, prepared: &Prepared) {

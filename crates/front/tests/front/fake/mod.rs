@@ -16,7 +16,7 @@ use atoll_ports::progress::ProgressState;
 use atoll_ports::scheduler::{Group, Owner, Work};
 use atoll_ports::scram;
 use atoll_ports::session::{
-    Canceller, ConsumerMetrics, CopyFormat, CopyIn, CopyOptions, Credentials, Database, Execution, Notice,
+    BatchStream, Canceller, ConsumerMetrics, CopyFormat, CopyIn, CopyOptions, Credentials, Database, Execution, Notice,
     ObjectStoreRef, ParameterType, Parsed, Prepared, ReplicationReply, RequestKey, ResultColumn, RowSink, Session,
     Startup, StoredResponse, TransactionStatus, Usage,
 };
@@ -506,6 +506,10 @@ impl Session for FakeSession {
     fn expect_sync(&mut self) {}
 
     fn accept_any_columns(&mut self) {}
+
+    fn suspend_result(&mut self, rows: BatchStream) -> BatchStream {
+        rows
+    }
 
     fn resume_statement(&mut self, _: &Prepared) {}
 

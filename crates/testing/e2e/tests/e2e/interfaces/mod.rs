@@ -17,3 +17,4 @@ mod prepared_names;
 mod rest;
 mod row_addresses;
 mod sign_on;
+mod suspended_portals;

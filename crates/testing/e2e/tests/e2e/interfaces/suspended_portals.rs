@@ -1,0 +1,73 @@
+//! Tests results that a client fetches in parts, with other statements in between.
+
+use atoll_e2e::server::Atoll;
+use atoll_e2e::sql_helpers::{connect, run};
+use atoll_e2e::wire::Client;
+use bytes::BytesMut;
+use postgres_protocol::IsNull;
+use postgres_protocol::message::backend::Message;
+use postgres_protocol::message::frontend;
+
+type TestResult<T = ()> = Result<T, Box<dyn std::error::Error>>;
+
+const PORTAL: &str = "p";
+
+/// Binds a query to the portal.
+fn bind(sql: &str) -> TestResult<BytesMut> {
+    let mut request = BytesMut::new();
+    frontend::parse("", sql, [], &mut request)?;
+    frontend::bind(PORTAL, "", [], [(); 0], |(), _| Ok(IsNull::Yes), [], &mut request)
+        .map_err(|_| "could not encode Bind")?;
+    Ok(request)
+}
+
+/// Sends `request`, and then fetches rows from the portal. Returns the last byte of each.
+fn fetch(client: &mut Client, mut request: BytesMut, max_rows: i32) -> TestResult<Vec<u8>> {
+    frontend::execute(PORTAL, max_rows, &mut request)?;
+    frontend::sync(&mut request);
+    let mut bytes = Vec::new();
+    for message in client.exchange(&request)? {
+        assert!(!matches!(message, Message::ErrorResponse(_)), "the fetch has failed");
+        if let Message::DataRow(row) = message {
+            bytes.extend(row.buffer().last());
+        }
+    }
+    Ok(bytes)
+}
+
+#[test]
+fn suspended_portal_misses_later_changes() -> TestResult {
+    const CHANGE: &str = "UPDATE t SET v = 1 WHERE id > 11900";
+    let server = Atoll::start();
+    let client = &mut connect(&server);
+    let other = &mut connect(&server);
+    run(client, "CREATE TABLE t (id int PRIMARY KEY, v int); INSERT INTO t SELECT generate_series(1, 12000), 0");
+    for is_own_change in [true, false] {
+        run(client, "BEGIN");
+        // The volatile subquery reads its row only when the outer row is fetched.
+        let query = bind("SELECT (SELECT v FROM t u WHERE u.id = t.id AND random() >= 0) FROM t")?;
+        let mut values = fetch(client, query, 10)?;
+        if is_own_change {
+            run(client, CHANGE);
+        } else {
+            run(other, CHANGE);
+            run(client, "SELECT count(*) FROM t");
+        }
+        values.extend(fetch(client, BytesMut::new(), 2000)?);
+        values.extend(fetch(client, BytesMut::new(), 0)?);
+        let changed = values.iter().filter(|value| **value != b'0').count();
+        assert_eq!((values.len(), changed), (12_000, 0), "own change: {is_own_change}");
+        run(client, "ROLLBACK");
+    }
+    Ok(())
+}
+
+#[test]
+fn commit_does_not_finish_the_query_of_a_suspended_portal() -> TestResult {
+    let server = Atoll::start();
+    let client = &mut connect(&server);
+    run(client, "BEGIN");
+    assert_eq!(fetch(client, bind("SELECT generate_series(1, 1000000000000)")?, 3)?, b"123");
+    run(client, "COMMIT");
+    Ok(())
+}
