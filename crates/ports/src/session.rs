@@ -250,7 +250,7 @@ pub trait Session: Send {
 
     /// Takes the remaining rows of the last statement, if the caller may execute others before it reads them. Returns a
     /// stream of the same rows, which those statements do not affect.
-    fn suspend_result(&mut self, rows: BatchStream) -> BatchStream;
+    fn suspend_result(&mut self, prepared: &Prepared, rows: BatchStream) -> BatchStream;
 
     /// Reports a statement as active again, because the caller continues to read its result after a pause.
     fn resume_statement(&mut self, prepared: &Prepared);

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::vec;
 
 use atoll_model::Value;
-use atoll_ports::session::{BatchStream, ResultColumn};
+use atoll_ports::session::{BatchStream, Prepared, ResultColumn};
 
 use super::workers::OffloadingSession;
 use crate::cells::Column;
@@ -26,9 +26,9 @@ impl Cursor {
     }
 
     /// Protects the remaining rows from the statements that the client runs before it fetches them.
-    pub(super) fn suspend(mut self, session: &mut OffloadingSession) -> Self {
+    pub(super) fn suspend(mut self, session: &mut OffloadingSession, prepared: &Prepared) -> Self {
         if let Source::Batches { stream, current, next, len } = self.source {
-            self.source = Source::Batches { stream: session.suspend_result(stream), current, next, len };
+            self.source = Source::Batches { stream: session.suspend_result(prepared, stream), current, next, len };
         }
         self
     }

@@ -227,8 +227,10 @@ impl Connection {
             let progress = self.fetch(&mut cursor, formats, max_rows).await?;
             // Drop a finished cursor to release its engine resources. Executing the portal again returns no rows.
             portal.state = PortalState::Open(match progress {
-                Progress::Suspended if is_resumed => cursor,
-                Progress::Suspended => cursor.suspend(&mut self.session),
+                Progress::Suspended => match statement {
+                    Statement::Prepared(prepared, _) if !is_resumed => cursor.suspend(&mut self.session, prepared),
+                    _ => cursor,
+                },
                 Progress::Finished => Cursor::rows(cursor.columns, Vec::new(), cursor.tag),
             });
         }

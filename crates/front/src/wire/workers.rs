@@ -207,9 +207,9 @@ impl OffloadingSession {
         }
     }
 
-    pub(super) fn suspend_result(&mut self, rows: BatchStream) -> BatchStream {
+    pub(super) fn suspend_result(&mut self, prepared: &Prepared, rows: BatchStream) -> BatchStream {
         match &mut self.session {
-            Some(session) => session.suspend_result(rows),
+            Some(session) => session.suspend_result(prepared, rows),
             None => rows,
         }
     }

@@ -105,6 +105,11 @@ async fn control_transaction(
     if matches!(control, Control::Commit { .. }) {
         cursors.close_without_hold();
     }
+    if let Control::RollbackTo(name) = control
+        && let Some(depth) = block.current.depth_of(name)
+    {
+        cursors.suspended.close_from(depth);
+    }
     // A cursor can outlive these statements, but the data that it sees cannot.
     if matches!(control, Control::Commit { .. } | Control::RollbackTo(_)) && !block.current.is_failed() {
         cursors.materialize().await?;
@@ -148,6 +153,7 @@ async fn control_transaction(
             let remaining = block.current.savepoints();
             block.state.advisory.release_savepoints(remaining);
             cursors.lock().release_savepoints(remaining);
+            cursors.suspended.release_savepoints(remaining);
             Ok("RELEASE")
         }
         Control::RollbackTo(name) => {
@@ -194,10 +200,11 @@ fn inside_block(command: &str) -> Error {
     Error::new(ErrorKind::ActiveTransaction, format!("{command} cannot run inside a transaction block"))
 }
 
-async fn discard_temporary(block: &mut TransactionBlock) -> Result<()> {
+async fn discard_temporary(block: &mut TransactionBlock, cursors: &mut Cursors) -> Result<()> {
     if block.state.temporary.get().is_none() {
         return Ok(());
     }
+    cursors.materialize().await?;
     let txn = block.transaction()?;
     txn.begin_statement().await?;
     let cx = block.context(txn, vec![]);
@@ -215,7 +222,7 @@ async fn discard(block: &mut TransactionBlock, cursors: &mut Cursors, target: Di
             block.state.statements.lock().clear();
             block.state.discard_sequences();
             cursors.lock().close_all();
-            discard_temporary(block).await.map(|()| "DISCARD ALL")
+            discard_temporary(block, cursors).await.map(|()| "DISCARD ALL")
         }
         DiscardTarget::Sequences => {
             block.state.discard_sequences();
@@ -223,7 +230,7 @@ async fn discard(block: &mut TransactionBlock, cursors: &mut Cursors, target: Di
         }
         // Plans are invalidated automatically when the catalog changes.
         DiscardTarget::Plans => Ok("DISCARD PLANS"),
-        DiscardTarget::Temporary => discard_temporary(block).await.map(|()| "DISCARD TEMP"),
+        DiscardTarget::Temporary => discard_temporary(block, cursors).await.map(|()| "DISCARD TEMP"),
     }
 }
 

@@ -117,12 +117,12 @@ impl Cursors {
     }
 
     pub(super) fn close_without_hold(&mut self) {
-        self.suspended.clear();
+        self.suspended.close_from(0);
         self.session.cursors.if_used(OpenCursors::close_without_hold);
     }
 
     pub(super) fn end_transaction(&mut self, committed: bool) {
-        self.suspended.clear();
+        self.suspended.close_from(0);
         self.session.cursors.if_used(|cursors| cursors.end_transaction(committed));
         self.session.nesting.trackers.end_transaction(committed);
     }

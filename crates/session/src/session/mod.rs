@@ -383,10 +383,13 @@ impl Session for SqlSession {
         self.block.accepts_any_columns = true;
     }
 
-    fn suspend_result(&mut self, rows: BatchStream) -> BatchStream {
+    fn suspend_result(&mut self, prepared: &Prepared, rows: BatchStream) -> BatchStream {
         let Some(txn) = self.block.current.txn() else { return rows };
         let space = self.block.context(txn.clone(), Vec::new()).run_context().spill_space();
-        self.cursors.suspended.add(rows, space)
+        let plan = Portal::new(prepared, &[]).ok().and_then(|portal| portal.bound.dml_plan());
+        let has_effects = plan.is_none_or(|plan| plan.has_effects || plan.writes_or_locks());
+        let origin = suspended::Origin { space, savepoint_depth: self.block.current.savepoints(), has_effects };
+        self.cursors.suspended.add(rows, origin)
     }
 
     fn resume_statement(&mut self, prepared: &Prepared) {

@@ -1,7 +1,7 @@
 //! The results that a client fetches in parts, with a row limit in the extended query protocol.
 //!
-//! Invariant: such a result shows the database as of its statement. Its query continues only as rows are fetched, so the
-//! remaining rows are spooled before another statement can write or take a newer snapshot.
+//! Invariant: such a result shows the database as of its statement. Its query continues only as rows are fetched, so
+//! the remaining rows are spooled before another statement can write or take a newer snapshot.
 //! Test: `suspended_portal_misses_later_changes`.
 
 use atoll_model::{Error, ErrorKind, Result};
@@ -15,51 +15,69 @@ use std::sync::{Arc, Weak};
 /// The results whose queries may still be running.
 #[derive(Default)]
 pub(super) struct SuspendedResults {
-    results: Vec<Suspended>,
+    results: Vec<(Weak<Mutex<BatchStream>>, Origin)>,
 }
 
-struct Suspended {
-    /// The remaining rows, until their portal is closed.
-    rows: Weak<Mutex<BatchStream>>,
-    space: Arc<dyn SpillSpace>,
-}
-
-impl Suspended {
-    fn is_open(&self) -> bool {
-        self.rows.strong_count() > 0
-    }
+/// What is known about the statement of a result.
+pub(super) struct Origin {
+    pub(super) space: Arc<dyn SpillSpace>,
+    /// The number of savepoints that precede it.
+    pub(super) savepoint_depth: usize,
+    /// True if an error can leave a part of its effects, and must therefore fail the transaction at once.
+    pub(super) has_effects: bool,
 }
 
 impl SuspendedResults {
     /// Takes the remaining rows of a result, and returns the stream from which the client gets them.
-    pub(super) fn add(&mut self, rows: BatchStream, space: Arc<dyn SpillSpace>) -> BatchStream {
+    pub(super) fn add(&mut self, rows: BatchStream, origin: Origin) -> BatchStream {
         let rows = Arc::new(Mutex::new(rows));
-        self.results.retain(Suspended::is_open);
-        self.results.push(Suspended { rows: Arc::downgrade(&rows), space });
+        self.results.retain(|(rows, _)| rows.strong_count() > 0);
+        self.results.push((Arc::downgrade(&rows), origin));
         stream::poll_fn(move |context| rows.lock().poll_next_unpin(context)).boxed()
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        !self.results.iter().any(Suspended::is_open)
+        self.results.iter().all(|(rows, _)| rows.strong_count() == 0)
     }
 
-    /// Forgets all results, because their portals end with the transaction.
-    pub(super) fn clear(&mut self) {
-        self.results.clear();
+    /// Ends the queries that follow at least `savepoint_depth` savepoints.
+    pub(super) fn close_from(&mut self, savepoint_depth: usize) {
+        let closed = self.results.extract_if(.., |(_, origin)| origin.savepoint_depth >= savepoint_depth);
+        for rows in closed.filter_map(|(rows, _)| rows.upgrade()) {
+            drop(take_query(&rows));
+        }
     }
 
-    /// Runs all queries to their end. A portal whose query fails or is interrupted cannot be fetched again.
+    /// Passes the results of released savepoints to the innermost of the `remaining` ones.
+    pub(super) fn release_savepoints(&mut self, remaining: usize) {
+        for (_, origin) in &mut self.results {
+            origin.savepoint_depth = origin.savepoint_depth.min(remaining);
+        }
+    }
+
+    /// Runs all queries to their end. The error of a query without effects is kept for the fetch that reaches it,
+    /// because the client may never ask for those rows.
     pub(super) async fn materialize(&mut self) -> Result<()> {
-        while let Some(Suspended { rows, space }) = self.results.pop() {
+        while let Some((rows, origin)) = self.results.pop() {
             let Some(rows) = rows.upgrade() else { continue };
-            let failure = Error::new(ErrorKind::NotInPrerequisiteState, "portal cannot be run");
-            let mut query = std::mem::replace(&mut *rows.lock(), stream::iter([Err(failure)]).boxed());
+            let mut query = take_query(&rows);
             let mut spool = Spool::<ArrowBatches>::default();
-            while let Some(batch) = query.try_next().await? {
-                spool.push(batch, &*space)?;
-            }
-            *rows.lock() = stream::iter(spool).boxed();
+            let error = loop {
+                match query.try_next().await {
+                    Ok(Some(batch)) => spool.push(batch, &*origin.space)?,
+                    Ok(None) => break None,
+                    Err(error) if origin.has_effects => return Err(error),
+                    Err(error) => break Some(error),
+                }
+            };
+            *rows.lock() = stream::iter(spool).chain(stream::iter(error.map(Err))).boxed();
         }
         Ok(())
     }
+}
+
+/// Removes the query of a result, whose next fetch then fails.
+fn take_query(rows: &Mutex<BatchStream>) -> BatchStream {
+    let closed = Error::new(ErrorKind::InvalidCursorName, "portal has been closed");
+    std::mem::replace(&mut *rows.lock(), stream::iter([Err(closed)]).boxed())
 }

@@ -98,6 +98,11 @@ impl CurrentTransaction {
         self.0.as_ref().is_some_and(|o| o.used)
     }
 
+    /// Returns the number of savepoints up to and including the latest with this name.
+    pub(super) fn depth_of(&self, name: &str) -> Option<usize> {
+        find(&self.0.as_ref()?.savepoints, name).ok().map(|index| index + 1)
+    }
+
     /// Returns the number of savepoints.
     pub(super) fn savepoints(&self) -> usize {
         self.0.as_ref().map_or(0, |o| o.savepoints.len())

@@ -507,7 +507,7 @@ impl Session for FakeSession {
 
     fn accept_any_columns(&mut self) {}
 
-    fn suspend_result(&mut self, rows: BatchStream) -> BatchStream {
+    fn suspend_result(&mut self, _: &Prepared, rows: BatchStream) -> BatchStream {
         rows
     }
 

@@ -63,11 +63,30 @@ fn suspended_portal_misses_later_changes() -> TestResult {
 }
 
 #[test]
-fn commit_does_not_finish_the_query_of_a_suspended_portal() -> TestResult {
+fn end_of_its_transaction_or_savepoint_stops_the_query() -> TestResult {
+    let server = Atoll::start();
+    for end in ["COMMIT", "ROLLBACK TO s"] {
+        let client = &mut connect(&server);
+        run(client, "BEGIN; SAVEPOINT s");
+        assert_eq!(fetch(client, bind("SELECT generate_series(1, 1000000000000)")?, 3)?, b"123");
+        run(client, end);
+        run(client, "SELECT 1");
+    }
+    Ok(())
+}
+
+#[test]
+fn error_in_unfetched_rows_fails_only_their_fetch() -> TestResult {
     let server = Atoll::start();
     let client = &mut connect(&server);
-    run(client, "BEGIN");
-    assert_eq!(fetch(client, bind("SELECT generate_series(1, 1000000000000)")?, 3)?, b"123");
-    run(client, "COMMIT");
+    run(client, "BEGIN; SAVEPOINT released");
+    fetch(client, bind("SELECT 1 / (100000 - g) FROM generate_series(1, 100000) g")?, 1)?;
+    run(client, "RELEASE released; SAVEPOINT s; ROLLBACK TO s; SELECT 1");
+    assert_eq!(fetch(client, BytesMut::new(), 20_000)?.len(), 20_000);
+
+    let mut request = BytesMut::new();
+    frontend::execute(PORTAL, 0, &mut request)?;
+    frontend::sync(&mut request);
+    assert!(matches!(client.exchange(&request)?.last(), Some(Message::ErrorResponse(_))));
     Ok(())
 }
