@@ -14,6 +14,7 @@ use atoll_ports::site::{
 };
 use atoll_ports::statistics::{ReplicaSample, SegmentUsage};
 use atoll_ports::task::{self, TaskError, delay_point};
+use atoll_ports::work;
 use serde::Serialize;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -261,13 +262,13 @@ async fn read_rows(
     }
     if rows.len() > 0 {
         let worker_server = server.clone();
-        let reading = server.workers.spawn_unboxed(async move {
+        let reading = server.workers.spawn_unboxed(work::fork(async move {
             let mut results = Vec::with_capacity(rows.len());
             for row in rows {
                 results.push(read_one(&worker_server, &source, row).await);
             }
             results
-        });
+        }));
         results.extend(reading.await.map_err(TaskError::into_error)?);
     }
     // Each of these reads is a statement of another node's client.
