@@ -221,11 +221,11 @@ fn undo(db: &Database, metadata: &Keyspace, load: &Load<'_>) -> fjall::Result<()
     };
     let version = keyspace.tree.current_version();
     let tables = version.iter_tables().filter(|table| table.get_highest_seqno() >= since);
-    for entry in tables.flat_map(|table| table.iter()) {
+    let keys = Slice::new(load.keys.start())..=Slice::new(load.keys.end());
+    for entry in tables.flat_map(|table| table.range(keys.clone())) {
         let entry = entry?;
-        let key: &[u8] = &entry.key.user_key;
-        if entry.value.starts_with(&load.stamp.to_le_bytes()) && load.keys.contains(&key) {
-            to_delete.push(Slice::new(key));
+        if entry.value.starts_with(&load.stamp.to_le_bytes()) {
+            to_delete.push(Slice::new(&entry.key.user_key));
         }
         if to_delete.len() >= undo_chunk() {
             remove(&mut to_delete)?;

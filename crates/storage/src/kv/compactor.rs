@@ -167,9 +167,7 @@ impl Compactor {
 
     /// Runs the most urgent compaction. Returns false if the tree has not changed.
     fn catch_up(&self, keyspace: &Keyspace) -> fjall::Result<bool> {
-        Ok(self.park(keyspace)?
-            || self.step(keyspace, |levels| Some(levels.catch_up()))?
-            || self.step(keyspace, Levels::flatten)?)
+        Ok(self.park(keyspace)? || self.step(keyspace, Levels::catch_up)? || self.step(keyspace, Levels::flatten)?)
     }
 
     fn park(&self, keyspace: &Keyspace) -> fjall::Result<bool> {

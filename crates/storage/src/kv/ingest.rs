@@ -7,6 +7,8 @@
 //! - Recovery replays the journal from a tree's highest number in an SSTable, and needs nothing below this one.
 //! - Later commits have higher numbers, but write other keys, because the transaction holds its locks.
 //!
+//! If no key has a recent version, an [earlier number](super::numbering) has the same effect without the flush.
+//!
 //! Invariants:
 //! - The SSTables of sites join their trees only in the committer. Those of the undo log join here, because no read
 //!   finds them before the commit lists their generation.
@@ -22,6 +24,7 @@ use super::ingestion::{BuildFailure, Built, Ingestion};
 use super::keys::ANCHOR_KEY;
 use super::layers::{Merge, Write};
 use super::levels::{Levels, huge_bytes};
+use super::numbering;
 use super::site_writes::{SiteWriteSet, spill_read_error};
 use super::snapshots::Published;
 use super::tables::{TableWriter, Tables};
@@ -30,7 +33,7 @@ use super::value::stamped;
 use crate::delay::delay_point;
 use atoll_model::{Error, probes};
 use atoll_scheduler::BulkThread;
-use fjall::{Database, Keyspace, SeqNo, Slice};
+use fjall::{AbstractTree as _, Database, Keyspace, SeqNo, Slice};
 use std::ops::Bound;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
@@ -49,6 +52,9 @@ const ROOM_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The number of compactions with which a build tries to empty level 0. Other commits may keep filling it.
 const MAX_CLEARING_STEPS: usize = 16;
+
+/// The number of a tree's replaced versions above which a build has the engine look for files that it can delete.
+const MAX_REPLACED_VERSIONS: usize = 8;
 
 /// The keys of a part from one key to just before another.
 #[derive(Clone)]
@@ -93,7 +99,8 @@ pub(super) struct Builder {
 struct Progress {
     work: Vec<Work>,
     next_work: AtomicUsize,
-    seqno: SeqNo,
+    /// The sequence number of each part.
+    seqnos: Vec<SeqNo>,
     /// Has the previous values.
     before: Arc<Published>,
     undo_bytes: AtomicU64,
@@ -113,9 +120,8 @@ impl Builder {
         // The flush adds a run too.
         self.trees().try_for_each(|tree| self.wait_for_level_0(tree))?;
         delay_point("store: before a build takes its sequence number");
-        let seqno = self.db.supervisor.seqno.next();
-        let flushes = self.start_flushes()?;
-        let (built, undo_tables) = self.write_files(seqno, before)?;
+        let (seqnos, flushes) = self.number_parts(&before)?;
+        let (built, undo_tables) = self.write_files(seqnos, before)?;
         for flush in flushes {
             flush.wait(&self.compactor).map_err(failure_in(flush.keyspace))?;
         }
@@ -184,24 +190,35 @@ impl Builder {
         Ok(())
     }
 
-    fn start_flushes(&self) -> Result<Vec<Flush<'_>>, BuildFailure> {
+    /// Returns the sequence number of each part, and starts the flushes that they need.
+    fn number_parts(&self, before: &Published) -> Result<(Vec<SeqNo>, Vec<Flush<'_>>), BuildFailure> {
+        let new_seqno = self.db.supervisor.seqno.next();
+        let mut seqnos = Vec::new();
         let mut flushes = Vec::new();
-        for tree in self.trees() {
-            flushes.push(Flush::start(tree).map_err(failure_in(tree))?);
+        for (part, tree) in self.ingestion.parts.iter().zip(self.trees()) {
+            let earlier_seqno = numbering::without_flush(part, before);
+            if earlier_seqno.is_none() {
+                flushes.push(Flush::start(tree).map_err(failure_in(tree))?);
+            }
+            seqnos.push(earlier_seqno.unwrap_or(new_seqno));
         }
-        // The engine finds out which old versions it may drop only when it seals a memtable. Large commits alone fill
-        // none but this one.
-        if self.ingestion.has_changes() && !flushes.iter().any(|flush| flush.has_sealed) {
+        // The engine finds out which old versions and files it may drop only when it seals a memtable. Large commits
+        // alone fill none but this one.
+        let has_garbage = self.ingestion.has_changes()
+            || self.trees().any(|tree| tree.tree.version_free_list_len() > MAX_REPLACED_VERSIONS);
+        if has_garbage && !flushes.iter().any(|flush| flush.has_sealed) {
             flushes.push(Flush::start(&self.metadata).map_err(failure_in(&self.metadata))?);
         }
-        Ok(flushes)
+        Ok((seqnos, flushes))
     }
 
     /// Returns the files of the parts, and those of the undo records.
-    fn write_files(&self, seqno: SeqNo, before: Arc<Published>) -> Result<(Built, Tables), BuildFailure> {
+    fn write_files(&self, seqnos: Vec<SeqNo>, before: Arc<Published>) -> Result<(Built, Tables), BuildFailure> {
         let threads = thread::available_parallelism().map_or(1, usize::from).clamp(2, MAX_THREADS);
+        let seqno = seqnos.iter().copied().min().unwrap_or_default();
         let (next_work, undo_bytes) = Default::default();
-        let progress = &Progress { work: divide(&self.ingestion.parts, threads), next_work, seqno, before, undo_bytes };
+        let progress =
+            &Progress { work: divide(&self.ingestion.parts, threads), next_work, seqnos, before, undo_bytes };
         let results = thread::scope(|scope| {
             let mut helpers = Vec::new();
             for _ in 1..threads.min(progress.work.len()) {
@@ -233,8 +250,8 @@ impl Builder {
         let mut results = Vec::new();
         while let Some(work) = progress.work.get(progress.next_work.fetch_add(1, Ordering::Relaxed)) {
             let tables = match work {
-                Work::Entries(section) => self.write_entries(section, progress.seqno)?,
-                Work::Anchor { part } => write_anchor(&parts[*part].space.keyspace, progress.seqno)?,
+                Work::Entries(section) => self.write_entries(section, progress.seqnos[section.part])?,
+                Work::Anchor { part } => write_anchor(&parts[*part].space.keyspace, progress.seqnos[*part])?,
                 Work::UndoRecords(section) => self.write_undo_records(section, progress)?,
             };
             results.push((work, tables));

@@ -23,7 +23,7 @@ const MAX_SEARCHED_KEYS: usize = 256;
 pub(crate) struct Built {
     /// The files of each part.
     pub(super) tables: Vec<Tables>,
-    /// The sequence number of their entries.
+    /// The lowest sequence number of their entries.
     pub(super) seqno: SeqNo,
     /// The size of the undo records, which are already in their tree.
     pub(super) undo_bytes: u64,

@@ -35,6 +35,9 @@ const MAX_REWRITE_BYTES: u64 = 1 << 30;
 /// The number of level-0 runs above which deeper levels have to wait.
 pub(super) const MAX_RELAXED_L0_RUNS: usize = 4;
 
+/// The most files that wait in level 0 for more. The engine compares all pairs of them when one is added.
+const MAX_WAITING_FILES: usize = 64;
+
 pub(super) fn huge_bytes() -> u64 {
     probes::threshold("store: bytes of a run that is parked", 1 << 10, HUGE_BYTES)
 }
@@ -73,13 +76,14 @@ pub(super) enum Step {
 pub(super) struct Levels {
     pub(super) bytes: [u64; LEVELS],
     pub(super) level_0_runs: usize,
+    level_0_files: usize,
 }
 
 impl Levels {
     pub(super) fn of(keyspace: &Keyspace) -> Levels {
         let version = keyspace.tree.current_version();
         let bytes = std::array::from_fn(|index| version.level(index).map_or(0, |level| level.size()));
-        Levels { bytes, level_0_runs: version.l0().run_count() }
+        Levels { bytes, level_0_runs: version.l0().run_count(), level_0_files: version.l0().table_count() }
     }
 
     fn top(&self) -> Option<usize> {
@@ -92,12 +96,25 @@ impl Levels {
         (self.level_0_runs == 1 && self.bytes[0] >= huge_bytes()).then(|| Step::Park(top - 1))
     }
 
-    /// Returns the step that is most urgent for writers and readers.
-    pub(super) fn catch_up(&self) -> Step {
-        if self.level_0_runs <= max_relaxed_runs() {
-            return Step::Balance;
+    /// Returns the step that is most urgent for writers and readers, unless all can wait.
+    pub(super) fn catch_up(&self) -> Option<Step> {
+        if self.level_0_runs > max_relaxed_runs() {
+            return self.merge_above_huge_top().or(Some(Step::RelieveLevel0));
         }
-        self.merge_above_huge_top().unwrap_or(Step::RelieveLevel0)
+        (self.has_full_level() || !self.should_level_0_grow()).then_some(Step::Balance)
+    }
+
+    /// Returns true if a compaction of level 0 could rewrite more than it adds to the top. The engine would start one
+    /// at four files, even if they are small and form one run.
+    fn should_level_0_grow(&self) -> bool {
+        let top_bytes = self.top().map_or(0, |top| self.bytes[top]);
+        self.bytes[0] < top_bytes.min(TOP_BYTES) && self.level_0_files < MAX_WAITING_FILES
+    }
+
+    /// Returns true if a level between level 0 and the last one exceeds its size.
+    fn has_full_level(&self) -> bool {
+        let top = self.top().unwrap_or(LAST_LEVEL);
+        (top..LAST_LEVEL).any(|level| self.bytes[level] > TOP_BYTES * LEVEL_RATIO.pow((level - top) as u32))
     }
 
     /// Returns the step toward an empty level 0, unless it is empty.
@@ -159,20 +176,29 @@ mod tests {
     use rand::{RngExt as _, SeedableRng as _};
 
     fn levels(level_0_runs: usize, mebibytes: [u64; LEVELS]) -> Levels {
-        Levels { bytes: mebibytes.map(|size| size << 20), level_0_runs }
+        Levels { bytes: mebibytes.map(|size| size << 20), level_0_runs, level_0_files: level_0_runs }
     }
 
     #[test]
     fn huge_run_is_parked_bypassed_and_flattened() {
         let settled = levels(0, [0, 0, 0, 0, 200, 2000, 9000]);
         assert_eq!((settled.park(), settled.flatten()), (None, None));
-        assert_eq!(levels(5, [90, 0, 0, 0, 200, 2000, 9000]).catch_up(), Step::RelieveLevel0);
+        assert_eq!(levels(5, [90, 0, 0, 0, 200, 2000, 9000]).catch_up(), Some(Step::RelieveLevel0));
         assert_eq!(levels(2, [5000, 0, 0, 0, 200, 2000, 9000]).park(), None);
         assert_eq!(levels(1, [5000, 0, 0, 0, 200, 2000, 9000]).park(), Some(Step::Park(3)));
-        assert_eq!(levels(4, [70, 0, 0, 4000, 1200, 2000, 9000]).catch_up(), Step::Balance);
-        assert_eq!(levels(5, [90, 0, 0, 4000, 1200, 2000, 9000]).catch_up(), Step::MergeLevel0(2));
+        assert_eq!(levels(4, [70, 0, 0, 4000, 1200, 2000, 9000]).catch_up(), Some(Step::Balance));
+        assert_eq!(levels(5, [90, 0, 0, 4000, 1200, 2000, 9000]).catch_up(), Some(Step::MergeLevel0(2)));
         assert_eq!(levels(0, [0, 0, 90, 2500, 2700, 2000, 9000]).flatten(), Some(Step::Shrink));
         assert_eq!(levels(0, [0, 0, 90, 250, 2500, 4400, 9000]).flatten(), Some(Step::MergeDown(2)));
+    }
+
+    #[test]
+    fn few_small_runs_wait_unless_a_level_is_full() {
+        let waiting = levels(2, [20, 0, 0, 0, 200, 2000, 9000]);
+        assert_eq!(waiting.catch_up(), None);
+        assert_eq!(Levels { level_0_files: MAX_WAITING_FILES, ..waiting }.catch_up(), Some(Step::Balance));
+        assert_eq!(levels(2, [200, 0, 0, 0, 200, 2000, 9000]).catch_up(), Some(Step::Balance));
+        assert_eq!(levels(2, [20, 0, 0, 0, 200, 2600, 9000]).catch_up(), Some(Step::Balance));
     }
 
     #[test]
@@ -196,8 +222,7 @@ mod tests {
         for _ in 0..2000 {
             let runs = rng.random_range(0..7);
             let tree = levels(runs, std::array::from_fn(|_| [0, 0, 1, 300, 9000][rng.random_range(0..5_usize)]));
-            for step in [tree.park(), Some(tree.catch_up()), tree.clear_level_0(), tree.flatten(), tree.drain_pieces()]
-            {
+            for step in [tree.park(), tree.catch_up(), tree.clear_level_0(), tree.flatten(), tree.drain_pieces()] {
                 let Some(Step::Park(level) | Step::MergeLevel0(level)) = step else { continue };
                 assert!(level > 0 && tree.bytes[1..=level].iter().all(|bytes| *bytes == 0), "{step:?} in {tree:?}");
                 assert!(matches!(step, Some(Step::MergeLevel0(_))) || runs == 1, "{step:?} in {tree:?}");

@@ -44,6 +44,7 @@ mod levels;
 mod locks;
 mod lookups;
 mod memtables;
+mod numbering;
 mod options;
 mod past_view;
 mod piece;

@@ -44,6 +44,24 @@ impl Source {
             Source::Run(tables) => read_run(tables.clone(), keys.clone(), reverse),
         }
     }
+
+    /// Returns the highest sequence number in its SSTables.
+    pub(super) fn highest_flushed_seqno(&self) -> Option<SeqNo> {
+        match self {
+            Source::Memtable(_) => None,
+            Source::Run(tables) => tables.iter().map(Table::get_highest_seqno).max(),
+        }
+    }
+
+    /// Omits the SSTables in which all sequence numbers are below `seqno`.
+    pub(super) fn since(&self, seqno: SeqNo) -> Source {
+        match self {
+            Source::Memtable(_) => self.clone(),
+            Source::Run(tables) => {
+                Source::Run(tables.iter().filter(|table| table.get_highest_seqno() >= seqno).cloned().collect())
+            }
+        }
+    }
 }
 
 /// The engine gets only the bound at which the scan starts, because it searches for each bound in each block.
