@@ -14,11 +14,7 @@ use tokio::sync::watch;
 /// # Errors
 /// Those of `work`, or `AdminShutdown`.
 pub async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
-    let as_bulk_work = move || {
-        let _thread = BulkThread::enter();
-        work()
-    };
-    tokio::task::spawn_blocking(as_bulk_work).await.map_err(|error| task_error(error.into()))?
+    BulkThread::spawn(work).await.map_err(|error| task_error(error.into()))?
 }
 
 pub(crate) fn task_error(error: TaskError) -> Error {

@@ -90,7 +90,7 @@ pub(crate) fn yield_within_turn(now: Instant) -> bool {
 }
 
 /// Offers the processor to other threads if short work is running. Returns the time at which this thread continues.
-pub(crate) fn yield_to_short_work(worked: Duration, now: Instant) -> Instant {
+pub(crate) fn yield_after_work(worked: Duration, now: Instant) -> Instant {
     if load::has_short_work(now) { YIELDS.with_borrow_mut(|yields| yields.yield_after(worked, now)) } else { now }
 }
 
@@ -316,7 +316,7 @@ impl Running {
 
     fn yield_at(&mut self, now: Instant) {
         let worked = now.saturating_duration_since(self.resumed_at);
-        self.resumed_at = yield_to_short_work(worked, now);
+        self.resumed_at = yield_after_work(worked, now);
         UNRESTED.set(UNRESTED.get() + worked);
     }
 

@@ -125,7 +125,7 @@ impl<T> Future for Tracked<T> {
         this.is_committing = is_committing;
         let used = this.work.record_poll(now - started_at);
         if used >= YIELD_AFTER && !is_committing && !pool::is_pool_thread() && moved::movable_runtime().is_some() {
-            pool::yield_to_short_work(now - started_at, now);
+            pool::yield_after_work(now - started_at, now);
         }
         poll
     }

@@ -1,15 +1,15 @@
 //! Bulk work that has a thread of its own, such as a compaction. Such threads wait for the disk and for each other, so
 //! they take no turns in the [pool](crate::pool). They yield and rest between their steps instead.
 
+use crate::load;
+use crate::steps::{self, StepCounter};
 use crate::system::LongSlices;
 use crate::yielding::Yields;
-use crate::{load, steps};
 use std::fmt;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use tokio::task::JoinHandle;
 
-/// The number of entries between two readings of the clock.
-const ENTRIES_PER_CHECK: u32 = 64;
 /// The time for which a thread may wait for other threads, as a multiple of its work.
 const MAX_WAIT_FACTOR: u32 = 15;
 /// The least work between two rests.
@@ -46,7 +46,7 @@ impl fmt::Debug for Priority {
 
 /// Marks the calling thread as a bulk thread, until it is dropped on that thread.
 pub struct BulkThread {
-    entries: u32,
+    steps: StepCounter,
     resumed_at: Instant,
     since_last_rest: Duration,
     yields: Yields,
@@ -58,7 +58,7 @@ impl BulkThread {
     #[must_use]
     pub fn enter() -> BulkThread {
         BulkThread {
-            entries: 0,
+            steps: StepCounter::new(),
             resumed_at: Instant::now(),
             since_last_rest: Duration::ZERO,
             yields: Yields::new(MAX_WAIT_FACTOR),
@@ -66,12 +66,19 @@ impl BulkThread {
         }
     }
 
+    /// Starts `work` as bulk work on a blocking thread of the current runtime.
+    pub fn spawn<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> JoinHandle<T> {
+        tokio::task::spawn_blocking(move || {
+            let _thread = BulkThread::enter();
+            work()
+        })
+    }
+
     /// Records the work on one entry. Occasionally it [gives way](BulkThread::give_way) if the priority is low, and
     /// otherwise [yields](BulkThread::yield_to_short_work).
     #[inline]
     pub fn step(&mut self, priority: &Priority) {
-        self.entries = self.entries.wrapping_add(1);
-        if !self.entries.is_multiple_of(ENTRIES_PER_CHECK) {
+        if !self.steps.advance() {
             return;
         }
         if priority.is_low() { self.give_way() } else { self.yield_to_short_work() }
@@ -79,7 +86,7 @@ impl BulkThread {
 
     /// Lets waiting threads run while there is short work, but never rests.
     pub fn yield_to_short_work(&mut self) {
-        steps::yield_to_short_work();
+        steps::check();
         self.resume();
     }
 

@@ -41,11 +41,7 @@ const BUCKETS: usize = 1 << BUCKET_BITS;
 pub(in crate::read) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T> + Send + 'static,
 ) -> Result<T> {
-    let as_bulk_work = move || {
-        let _thread = BulkThread::enter();
-        work()
-    };
-    tokio::task::spawn_blocking(as_bulk_work).await.map_err(|error| DataFusionError::ExecutionJoin(Box::new(error)))?
+    BulkThread::spawn(work).await.map_err(|error| DataFusionError::ExecutionJoin(Box::new(error)))?
 }
 
 /// Like [`blocking`], for the I/O of a spill file.

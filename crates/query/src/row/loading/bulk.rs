@@ -172,8 +172,7 @@ impl BulkInsert {
         let types = self.types.clone();
         self.positions.iter().enumerate().for_each(|(input, position)| inputs[*position] = Some(input));
         // An ordinary task would wait in this thread's LIFO slot, from which no other thread can steal it.
-        tokio::task::spawn_blocking(move || {
-            let _thread = BulkThread::enter();
+        BulkThread::spawn(move || {
             let columns = inputs.into_iter().map(|input| input.map(|input| (batch.column(input), &types[input])));
             rows::from_columns(columns, batch.num_rows())
         })
@@ -270,8 +269,7 @@ async fn read_group(mut scan: BatchStream) -> Result<BatchGroup> {
 async fn start_on_another_thread<T: Send + 'static>(task: impl Future<Output = T> + Send + 'static) -> Result<T> {
     let mut task = task.boxed();
     let owner = scheduler::current_owner();
-    let started = tokio::task::spawn_blocking(move || {
-        let _thread = BulkThread::enter();
+    let started = BulkThread::spawn(move || {
         let output = match owner {
             Some(owner) => OwnerHandle::new(owner).run(task.as_mut()).now_or_never(),
             None => task.as_mut().now_or_never(),

@@ -160,10 +160,7 @@ impl QueryResult {
                     continue;
                 }
                 // Read and convert the next rows while these are being written.
-                let reading = tokio::task::spawn_blocking(move || {
-                    let _thread = BulkThread::enter();
-                    (reader.next_chunk(), reader)
-                });
+                let reading = BulkThread::spawn(move || (reader.next_chunk(), reader));
                 insert.write_chunk(chunk).await?;
                 let (next, returned) = reading.await.map_err(join_error)?;
                 chunk = next?;
