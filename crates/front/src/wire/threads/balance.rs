@@ -53,6 +53,10 @@ impl Load {
     fn disk_percent(self) -> u32 {
         self.disk * 100 / self.total.max(1)
     }
+
+    fn needs_spare_threads(self) -> bool {
+        self.total > SPREAD_THRESHOLD && self.disk_percent() >= DISK_PERCENT_TO_SPREAD
+    }
 }
 
 /// A planned migration: the target thread, the number of connections and their estimated load.
@@ -78,7 +82,13 @@ impl Balance<'_> {
             return None;
         }
         if from >= self.regular && load.disk_percent() < DISK_PERCENT_TO_RETURN {
-            return Some(Migration { to: self.least_loaded(self.regular)?, count: ALL_ACTIVE, load: load.total });
+            let to = self.least_loaded(self.regular)?;
+            let mut combined = self.loads[to];
+            combined.add_part_of(load, load.total);
+            // That thread would send the connections away again, and delay them with its reads until then.
+            if !combined.needs_spare_threads() {
+                return Some(Migration { to, count: ALL_ACTIVE, load: load.total });
+            }
         }
         if load.total > SPREAD_THRESHOLD && active > 1 {
             return self.spread(load, active);
@@ -89,7 +99,7 @@ impl Balance<'_> {
     }
 
     fn spread(self, load: Load, active: usize) -> Option<Migration> {
-        let candidates = if load.disk_percent() >= DISK_PERCENT_TO_SPREAD { self.loads.len() } else { self.regular };
+        let candidates = if load.needs_spare_threads() { self.loads.len() } else { self.regular };
         let to = self.least_loaded(candidates)?;
         let half = load.total.saturating_sub(self.loads[to].total) / 2;
         // Round up only from three quarters, or a connection could move back and forth.
@@ -144,6 +154,13 @@ mod tests {
         assert_eq!(plan(&[(1000, 900), (0, 0), (0, 0)], 2, 0, 8), Some((1, 4, 500)));
         assert_eq!(plan(&[(700, 100), (600, 100), (500, 100)], 2, 2, 2), None);
         assert_eq!(plan(&[(700, 0), (600, 0), (500, 40)], 2, 2, 2), Some((1, ALL_ACTIVE, 500)));
+    }
+
+    #[test]
+    fn connections_do_not_return_to_a_thread_that_waits_for_the_disk() {
+        assert_eq!(plan(&[(1000, 900), (900, 800), (200, 0)], 2, 2, 2), None);
+        assert_eq!(plan(&[(1000, 900), (300, 250), (200, 0)], 2, 2, 2), None);
+        assert_eq!(plan(&[(1000, 900), (300, 50), (200, 0)], 2, 2, 2), Some((1, ALL_ACTIVE, 200)));
     }
 
     #[test]
