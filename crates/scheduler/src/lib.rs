@@ -33,7 +33,7 @@ mod yielding;
 
 pub use account::{RoleAccount, RoleTerms, RoleUsage};
 pub use fair_queue::{Group, GroupId};
-pub use load::{has_short_work, record_flush, record_statement};
+pub use load::{has_read_disk, has_short_work, record_flush, record_statement};
 pub use moved::run_blocking;
 pub use pool::{checkpoint, is_pool_thread, start};
 pub use roles::{account_for, current_account, role_usage};

@@ -5,6 +5,7 @@
 use crate::pressure::{FlushLatency, Pressure};
 use crate::system;
 use parking_lot::Mutex;
+use std::cell::Cell;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
@@ -26,6 +27,11 @@ const MAX_DISK_REST_FACTOR: u32 = 1;
 
 static HAS_SHORT_WORK: AtomicBool = AtomicBool::new(false);
 static LOAD: OnceLock<Load> = OnceLock::new();
+
+thread_local! {
+    /// The thread's count at its last call of [`has_read_disk`].
+    static BLOCKS_READ: Cell<u64> = const { Cell::new(0) };
+}
 
 struct Load {
     started_at: Instant,
@@ -122,6 +128,16 @@ pub fn has_short_work(now: Instant) -> bool {
         return true;
     }
     age < SHORT_WORK_HORIZON
+}
+
+/// Returns true if the calling thread has read from a disk since its last call, which costs a system call. Reads from
+/// the operating system's cache do not count, and none do until the scheduler has [started](crate::start).
+pub fn has_read_disk() -> bool {
+    if !is_started() {
+        return false;
+    }
+    let blocks = system::blocks_read();
+    BLOCKS_READ.replace(blocks) != blocks
 }
 
 /// Returns the rest that leaves a part of the quota to short work.

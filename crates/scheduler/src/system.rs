@@ -19,6 +19,19 @@ pub(crate) fn process_time() -> Duration {
     clock_gettime(ClockId::CLOCK_PROCESS_CPUTIME_ID).map_or(Duration::ZERO, Duration::from)
 }
 
+/// Returns the number of blocks that the calling thread has read from disks.
+#[cfg(target_os = "linux")]
+pub(crate) fn blocks_read() -> u64 {
+    use nix::sys::resource::{UsageWho, getrusage};
+
+    getrusage(UsageWho::RUSAGE_THREAD).map_or(0, |usage| usage.block_reads() as u64)
+}
+
+#[cfg(not(target_os = "linux"))]
+pub(crate) fn blocks_read() -> u64 {
+    0
+}
+
 /// Returns true if the calling thread does bulk work.
 #[inline]
 pub(crate) fn has_long_slices() -> bool {

@@ -3,6 +3,7 @@
 //!
 //! Invariant: a stream moves to the workers for good before its first command that is likely to be long.
 
+use super::disk_waits;
 use super::state::SharedState;
 use crate::site::clock::Clock;
 use crate::site::remote::wire::{Command, Request};
@@ -62,10 +63,12 @@ impl InlinePermit {
         }
         let is_recent = |at: CommitTime| Clock::default().now().0.saturating_sub(at.micros) <= MAX_SNAPSHOT_AGE_MICROS;
         let is_call = matches!(command, Command::Request(_, Request::Call(_) | Request::CommitNextCall(..)));
+        let now = server.now();
         self.bytes <= probes::threshold("remote branch: bytes on the event loop", 64, MAX_BYTES)
             && ((is_call && self.has_short_call) || is_short(server, command))
             && self.read_time.is_none_or(is_recent)
-            && server.now() >= server.offload_branches_until.load(Ordering::Relaxed)
+            && now >= server.offload_branches_until.load(Ordering::Relaxed)
+            && !disk_waits::is_disk_bound(server, now)
     }
 }
 
@@ -84,6 +87,7 @@ pub(super) async fn serve<F: Future>(
         steps += effort::steps().wrapping_sub(steps_before);
         let elapsed = server.now().saturating_sub(start);
         offload_until.store(charge(offload_until.load(Ordering::Relaxed), start, elapsed), Ordering::Relaxed);
+        disk_waits::record(server, start, start + elapsed);
         let must_move = steps > MAX_STREAM_STEPS || revoked.try_recv() == Err(TryRecvError::Closed);
         if poll.is_pending() && must_move { Poll::Ready(None) } else { poll.map(Some) }
     })

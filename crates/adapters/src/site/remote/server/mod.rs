@@ -10,6 +10,9 @@
 
 mod calls;
 mod commits;
+mod disk_waits;
+#[cfg(test)]
+mod fixture;
 mod inline;
 mod requests;
 mod scan;
@@ -39,7 +42,7 @@ use tokio::time::Instant;
 
 /// The RPC handler of the [`Sites`](atoll_ports::transport::Service::Sites) service. Point reads outside a branch, and
 /// small branches in replica groups, run on the caller if it is an event loop. All other work runs on the runtime in
-/// which the server was created.
+/// which the server was created. While reads and branches often wait for the disk, they run on spare threads instead.
 pub struct SiteServer(Arc<SharedState>);
 
 impl SiteServer {
@@ -63,6 +66,7 @@ impl SiteServer {
             last_uses: parking_lot::Mutex::default(),
             offload_reads_until: AtomicU64::new(0),
             offload_branches_until: AtomicU64::new(0),
+            disk_debt_until: AtomicU64::new(0),
         })))
     }
 
@@ -154,7 +158,7 @@ impl RpcHandler for SiteServer {
         let task = if is_shared {
             self.0.workers.spawn_unboxed(serving)
         } else {
-            self.0.workers.spawn_unboxed(Work::remote(role.map(scheduler::account_for)).run(serving))
+            disk_waits::spawn(&self.0, Work::remote(role.map(scheduler::account_for)).run(serving))
         };
         task.await.unwrap_or_else(|error| {
             error.resume_panic();

@@ -1,5 +1,6 @@
 //! Executes requests and builds their responses.
 
+use super::disk_waits;
 use super::state::SharedState;
 use crate::site::remote::wire::{DECLINED_PLAN, Outcome, Request, RowRequest, SenderHeader, SiteRequest};
 use atoll_model::vector_search::GraphStatus;
@@ -251,29 +252,42 @@ async fn read_rows(
     let start_micros = server.now();
     let mut results = Vec::with_capacity(rows.len());
     let mut rows = rows.into_iter();
+    let mut last_micros = start_micros;
     while start_micros >= server.offload_reads_until.load(Ordering::Relaxed)
+        && !disk_waits::is_disk_bound(server, start_micros)
         && let Some(row) = rows.next()
     {
         results.push(read_one(server, &source, row).await);
         let now = server.now();
+        disk_waits::record(server, last_micros, now);
+        last_micros = now;
         if now > start_micros + INLINE_READ_BUDGET_MICROS {
             server.offload_reads_until.store(now + OFFLOAD_MICROS, Ordering::Relaxed);
         }
     }
     if rows.len() > 0 {
-        let worker_server = server.clone();
-        let reading = server.workers.spawn_unboxed(work::fork(async move {
-            let mut results = Vec::with_capacity(rows.len());
-            for row in rows {
-                results.push(read_one(&worker_server, &source, row).await);
-            }
-            results
-        }));
-        results.extend(reading.await.map_err(TaskError::into_error)?);
+        let source = Arc::new(source);
+        let tasks =
+            disk_waits::spawn_reads(server, rows, |part| work::fork(read_all(server.clone(), source.clone(), part)));
+        for reading in tasks {
+            results.extend(reading.await.map_err(TaskError::into_error)?);
+        }
     }
     // Each of these reads is a statement of another node's client.
     scheduler::record_statement(Duration::from_micros(server.now().saturating_sub(start_micros)));
     Ok(results)
+}
+
+async fn read_all(
+    server: Arc<SharedState>,
+    source: Arc<RowSource>,
+    rows: Vec<RowRequest<'static>>,
+) -> Vec<Result<Option<Row>>> {
+    let mut results = Vec::with_capacity(rows.len());
+    for row in rows {
+        results.push(read_one(&server, &source, row).await);
+    }
+    results
 }
 
 async fn read_one(

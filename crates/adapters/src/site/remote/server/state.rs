@@ -98,6 +98,8 @@ pub(super) struct SharedState {
     pub(super) offload_reads_until: AtomicU64,
     /// The same time for branches. It also advances with their work on the event loop.
     pub(super) offload_branches_until: AtomicU64,
+    /// The time at which the [debt](super::disk_waits) for the waits for the disk is paid off.
+    pub(super) disk_debt_until: AtomicU64,
 }
 
 impl SharedState {
