@@ -106,7 +106,7 @@ pub trait LocalMonitor: Send + Sync {
     /// Returns the long work that sessions have reported, by process ID.
     fn work(&self) -> BTreeMap<i32, WorkReport>;
 
-    /// Returns the waits of sessions, and of the calls that other nodes' sessions have shipped here, by process ID.
+    /// Returns the waits of sessions, and of the work that this node does for those of other nodes, by process ID.
     fn waits(&self) -> BTreeMap<i32, WaitEvent>;
 
     /// Signals a session. Its start time distinguishes it from a later session with the same process ID.

@@ -188,6 +188,10 @@ mod tests {
         fn waits(&self) -> Option<&Arc<Waits>> {
             None
         }
+
+        fn client_process_id(&self) -> Option<i32> {
+            None
+        }
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]

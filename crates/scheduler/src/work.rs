@@ -52,6 +52,9 @@ pub trait Owner: Send + Sync {
 
     /// Returns where the statement's waits are shown.
     fn waits(&self) -> Option<&Arc<Waits>>;
+
+    /// Returns the process ID under which other nodes [report](crate::waits::host) the statement's waits.
+    fn client_process_id(&self) -> Option<i32>;
 }
 
 /// Returns the owner for which the calling code works.
@@ -123,6 +126,10 @@ impl Owner for Anonymous {
     }
 
     fn waits(&self) -> Option<&Arc<Waits>> {
+        None
+    }
+
+    fn client_process_id(&self) -> Option<i32> {
         None
     }
 }

@@ -321,7 +321,7 @@ fn starting_up() -> Error {
     Error::new(ErrorKind::CannotConnectNow, "the node is starting up")
 }
 
-/// Returns the wait of a session on its own node, or else on the host of its shipped call.
+/// Returns the wait of a session on its own node, or else on a node that works for it.
 fn reported_wait(session: &SessionInfo, reports: &NodeReports<BTreeMap<i32, WaitEvent>>) -> Option<WaitEvent> {
     let wait_on = |node: &Option<NodeId>| reports.get(node)?.as_ref().ok()?.get(&session.process_id).copied();
     // Only the process IDs of clients are unique in a cluster.

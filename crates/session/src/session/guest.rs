@@ -13,7 +13,7 @@ use atoll_model::{CompleteError, Error, Result, Row, SiteId, SqlType, Value};
 use atoll_ports::calls::{CallAnswer, CallNotice, CallOutput, CallSettings, CallStatement, SequenceDraws};
 use atoll_ports::cluster::Transaction;
 use atoll_ports::session::{Execution, Notice};
-use atoll_ports::{scheduler, task};
+use atoll_ports::{scheduler, task, waits};
 use atoll_query::access::Identity;
 use atoll_query::cache::Cache;
 use atoll_query::row::{BindOptions, RowPlan};
@@ -77,7 +77,7 @@ impl CallHost {
             *deadline.lock() = None;
             poll
         });
-        let result = shared.hosted_waits.run(call.process_id, polling).await;
+        let result = waits::host(Some(call.process_id), polling).await;
         scheduler::record_statement(started_at.elapsed());
         let draws = std::mem::take(&mut *cx.view.session.draws.lock());
         (result.transpose().and_then(|result| answer(&cx.view.session, result)), draws)

@@ -8,7 +8,6 @@ mod blob_file;
 mod blockers;
 mod extension_directory;
 pub(crate) mod forecast;
-mod hosted_waits;
 mod monitor;
 mod plans;
 mod result_encoding;
@@ -91,7 +90,6 @@ pub(crate) struct EngineShared {
     pub(crate) result_cache: ResultCache,
     pub(crate) sessions: Sessions,
     pub(crate) queries: running_queries::RunningQueries,
-    pub(crate) hosted_waits: hosted_waits::HostedWaits,
     pub(crate) blockers: Blockers,
     pub(crate) temporary_schemas: Arc<temporary::TemporarySchemas>,
     pub(crate) statement_stats: Arc<StatementStats>,
@@ -119,7 +117,6 @@ impl EngineShared {
             result_cache: ResultCache::new(options.result_cache_bytes),
             sessions: Sessions::default(),
             queries: running_queries::RunningQueries::default(),
-            hosted_waits: hosted_waits::HostedWaits::default(),
             blockers: Blockers::default(),
             forecasts: forecast::Forecasts::default(),
             temporary_schemas: Arc::default(),

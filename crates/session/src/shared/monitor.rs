@@ -12,7 +12,7 @@ use atoll_ports::monitor::{
 };
 use atoll_ports::progress::WorkReport;
 use atoll_ports::replication::SenderState;
-use atoll_ports::waits::WaitEvent;
+use atoll_ports::waits::{self, WaitEvent};
 use atoll_query::access::LONG_STATEMENT_SECONDS;
 use atoll_query::subscriptions;
 use std::collections::BTreeMap;
@@ -51,7 +51,7 @@ impl LocalMonitor for EngineShared {
     }
 
     fn waits(&self) -> BTreeMap<i32, WaitEvent> {
-        let mut waits = self.hosted_waits.shown();
+        let mut waits = waits::hosted();
         waits.extend(self.sessions.waits());
         waits
     }

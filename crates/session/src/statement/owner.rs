@@ -46,6 +46,11 @@ impl Owner for SessionState {
     fn waits(&self) -> Option<&Arc<Waits>> {
         self.waits.as_ref()
     }
+
+    fn client_process_id(&self) -> Option<i32> {
+        // Only the process IDs of clients are unique in a cluster.
+        (self.process_id > 0).then_some(self.process_id)
+    }
 }
 
 impl SessionState {

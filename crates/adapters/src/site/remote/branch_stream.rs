@@ -108,12 +108,15 @@ impl BranchStream {
     /// # Errors
     /// Fails if the opening frame cannot be encoded.
     pub(super) fn new(peer: Arc<Peer>, site: SiteId, options: BranchOptions) -> Result<Arc<BranchStream>> {
-        let account = if site == wire::NO_BRANCH { None } else { scheduler::current_account() };
+        let owner = if site == wire::NO_BRANCH { None } else { scheduler::current_owner() };
         let mut outbox = Outbox::default();
         outbox.push_frame(|buffer| {
             wire::write(&peer.sender, buffer)?;
             wire::write(&StreamHeader { site, options }, buffer)?;
-            account.map_or(Ok(()), |account| wire::write(&account.terms(), buffer))
+            let Some(owner) = &owner else { return Ok(()) };
+            let Some(account) = owner.account() else { return Ok(()) };
+            wire::write(&account.terms(), buffer)?;
+            wire::write(&owner.client_process_id(), buffer)
         })?;
         let state = State {
             outbox,

@@ -93,7 +93,8 @@ impl SenderHeader {
 pub(super) const NO_BRANCH: SiteId = SiteId(0);
 
 /// The start of a stream, after its [`SenderHeader`]. If the branch works for a role, the frame then ends with its
-/// [`RoleTerms`](atoll_ports::scheduler::RoleTerms), which versions before 13 ignore.
+/// [`RoleTerms`](atoll_ports::scheduler::RoleTerms) and the optional process ID of its session, which versions before
+/// 13 ignore.
 #[derive(Clone, Copy, Serialize, Deserialize)]
 pub(super) struct StreamHeader {
     /// One of the participant's sites, or [`NO_BRANCH`].

@@ -58,6 +58,7 @@ pub(in crate::read) enum Request {
         plans: Vec<(usize, Vec<u8>)>,
         counts_work: bool,
         role: Option<RoleTerms>,
+        client_process_id: Option<i32>,
     },
     /// Asks for the sender's share of a task's rows.
     Read(TaskId),

@@ -32,6 +32,7 @@ use atoll_model::{NodeId, Result};
 use atoll_ports::scheduler::{self, Work};
 use atoll_ports::task::{self, TaskScope};
 use atoll_ports::transport::{RpcHandler, RpcStream};
+use atoll_ports::waits;
 use bytes::Bytes;
 use std::fmt;
 use std::sync::Arc;
@@ -141,6 +142,7 @@ impl RpcHandler for SiteServer {
         let server = self.0.clone();
         let is_shared = session.is_shared();
         let role = session.take_role();
+        let client_process_id = session.client_process_id;
         // A caller that is not an event loop also renews the node's lease, so it must not wait for the disk.
         let is_on_event_loop = current_event_loop().is_some();
         let is_admitted = sender.epoch == *self.0.epoch.borrow();
@@ -158,12 +160,67 @@ impl RpcHandler for SiteServer {
         let task = if is_shared {
             self.0.workers.spawn_unboxed(serving)
         } else {
-            disk_waits::spawn(&self.0, Work::remote(role.map(scheduler::account_for)).run(serving))
+            let work = Work::remote(role.map(scheduler::account_for));
+            disk_waits::spawn(&self.0, work.run(Box::pin(waits::host(client_process_id, serving))))
         };
         task.await.unwrap_or_else(|error| {
             error.resume_panic();
             // The runtime is shutting down.
             Err(closed())
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::fixture::{Observed, TestResult};
+    use atoll_model::{CatalogVersion, RoleLimits};
+    use atoll_ports::scheduler::{self, Group, Owner, OwnerHandle, RoleAccount, RoleTerms, Ticket};
+    use atoll_ports::waits::{self, WaitEvent, Waits};
+    use futures::future::BoxFuture;
+    use std::sync::Arc;
+
+    const PROCESS_ID: i32 = 7;
+
+    struct ClientSession(Arc<RoleAccount>);
+
+    impl Owner for ClientSession {
+        fn group(&self) -> Group {
+            self.0.group()
+        }
+
+        fn admit(self: Arc<Self>) -> Option<BoxFuture<'static, Ticket>> {
+            None
+        }
+
+        fn blocks_others(&self) -> bool {
+            false
+        }
+
+        fn account(&self) -> Option<&Arc<RoleAccount>> {
+            Some(&self.0)
+        }
+
+        fn waits(&self) -> Option<&Arc<Waits>> {
+            None
+        }
+
+        fn client_process_id(&self) -> Option<i32> {
+            Some(PROCESS_ID)
+        }
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+    async fn waits_of_a_branch_are_reported_for_its_session() -> TestResult {
+        let server = Observed::new(|| {
+            let _wait = waits::begin(WaitEvent::Compaction);
+            waits::hosted().remove(&PROCESS_ID)
+        });
+        let limits = RoleLimits::of(&[], "client");
+        let terms = RoleTerms { key: "client".to_owned(), version: CatalogVersion(1), limits };
+        let mut session = OwnerHandle::new(Arc::new(ClientSession(scheduler::account_for(terms))));
+        let observed = session.run(Box::pin(server.observe_branch())).await?;
+        assert_eq!(observed, [Some(WaitEvent::Compaction)]);
+        Ok(())
     }
 }

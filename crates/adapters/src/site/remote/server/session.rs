@@ -51,6 +51,8 @@ pub(super) struct StreamSession {
     header: StreamHeader,
     /// The role for which the branch works, until it is taken.
     role: Option<RoleTerms>,
+    /// The process ID of the session for which the branch works.
+    pub(super) client_process_id: Option<i32>,
     /// The branch, which is started by the first command that needs it.
     branch: Option<Arc<dyn Branch>>,
     /// The branch's savepoint ids, indexed by the client's savepoint number.
@@ -98,12 +100,14 @@ impl StreamSession {
         sender.check()?;
         let header = wire::read(&mut first)?;
         let role = if first.is_empty() { None } else { Some(wire::read(&mut first)?) };
+        let client_process_id = if first.is_empty() { None } else { wire::read(&mut first)? };
         let (batch_sender, batches) = mpsc::channel(MAX_QUEUED_BATCHES);
         let session = StreamSession {
             server: server.clone(),
             sender,
             header,
             role,
+            client_process_id,
             branch: None,
             savepoints: vec![],
             write_failure: None,

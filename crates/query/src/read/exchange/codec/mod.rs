@@ -18,7 +18,7 @@ use datafusion_common::config::ParquetOptions;
 use std::sync::LazyLock;
 
 /// The version of the messages of distributed queries. Increase it if an encoding or the meaning of a function changes.
-const VERSION: u32 = 10;
+const VERSION: u32 = 11;
 
 /// Returns the text that two nodes must share to run each other's plans. Hashes can depend on the architecture.
 pub(crate) fn plan_format() -> String {

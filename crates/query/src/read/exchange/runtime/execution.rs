@@ -98,7 +98,9 @@ impl Execution {
         for (node, plans) in others {
             let counts_work = work::is_counted();
             let role = scheduler::current_account().map(|account| account.terms());
-            let request = Request::Prepare { query, database, routes: routes.to_vec(), plans, counts_work, role };
+            let client_process_id = scheduler::current_owner().and_then(|owner| owner.client_process_id());
+            let routes = routes.to_vec();
+            let request = Request::Prepare { query, database, routes, plans, counts_work, role, client_process_id };
             requests.push(prepare_on(registry, node, request));
         }
         let local = async {

@@ -18,6 +18,7 @@ use atoll_ports::scheduler::{self, Work};
 use atoll_ports::session::{BatchStream, Canceller};
 use atoll_ports::task::TaskScope;
 use atoll_ports::transport::{Outgoing, RpcHandler, RpcStream};
+use atoll_ports::waits;
 use atoll_ports::work::{Chain, REPORT_INTERVAL};
 use bytes::Bytes;
 use futures::TryStreamExt;
@@ -97,8 +98,12 @@ impl RpcHandler for ExchangeHandler {
         let canceller = Arc::new(Canceller::default());
         let peer = stream.outgoing.clone();
         let request = wire::decode::<Request>(&opening)?;
-        let role = if let Request::Prepare { role, .. } = &request { role.clone() } else { None };
+        let (role, client_process_id) = match &request {
+            Request::Prepare { role, client_process_id, .. } => (role.clone(), *client_process_id),
+            Request::Read(_) => (None, None),
+        };
         let serving = self.clone().serve(from, request, stream, Interrupt::new(canceller.clone()));
+        let serving = waits::host(client_process_id, Box::pin(serving));
         let serving = Work::remote(role.map(scheduler::account_for)).run(Box::pin(serving));
         let statements = TaskScope::on(self.registry.links.statements.clone());
         // The peer is also watched here, because functions that do not yield can occupy all threads for statements.
