@@ -19,8 +19,8 @@ thread_local! {
     static RESUMED_AT: Cell<Option<Instant>> = const { Cell::new(None) };
 }
 
-/// Says when a loop must read the clock. Each kind of check needs its own counter: if two alternated on one counter, only
-/// one of them would ever be due.
+/// Says when a loop must read the clock. Each kind of check needs its own counter: if two alternated on one counter,
+/// only one of them would ever be due.
 pub(crate) struct StepCounter(Cell<u32>);
 
 impl StepCounter {

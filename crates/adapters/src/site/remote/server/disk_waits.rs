@@ -31,7 +31,7 @@ const MAX_WAIT_PERCENT: u64 = 20;
 const TOLERATED_DEBT_MICROS: u64 = 100_000;
 const MAX_DEBT_MICROS: u64 = 1_000_000;
 
-/// Starts when it is first needed. It lasts as long as the process, because requests leave commits and connections there.
+/// Starts when it is first needed. It never stops, because requests leave commits and connections running there.
 static SPARE_RUNTIME: LazyLock<Option<Runtime>> = LazyLock::new(|| {
     let threads = std::thread::available_parallelism().map_or(1, NonZeroUsize::get) + EXTRA_THREADS;
     let mut builder = Builder::new_multi_thread();
