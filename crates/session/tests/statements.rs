@@ -151,6 +151,16 @@ async fn statements_run_inline_unless_they_advance_the_query_of_a_cursor() -> Te
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn rollback_to_a_savepoint_does_not_run_the_cursors_that_it_closes() -> TestResult {
+    let (_server, mut client) = server_with_table().await?;
+    client.run("BEGIN; SET atoll.executor = rows; SAVEPOINT s").await?;
+    client.run("DECLARE c CURSOR FOR SELECT 1 / (5000 - g) FROM generate_series(1, 5000) g").await?;
+    client.run("ROLLBACK TO s").await?;
+    assert_eq!(client.error_sqlstate("FETCH c").await, "34000");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn unsupported_session_statements_are_rejected() -> TestResult {
     let (_server, mut client) = server_with_table().await?;
     client.run("PREPARE p (bigint) AS SELECT $1").await?;

@@ -70,7 +70,7 @@ pub use route_kind::{RouteKind, RouteSet};
 pub use routing::route::{Operators, Origin, Purpose, Route, begin};
 pub(crate) use row_filter::RowFilter;
 pub use scalar::{ScalarEvaluator, evaluate_scalar, inline_scalar};
-pub use state::context::RunContext;
+pub use state::context::{RunContext, cursor_spill_space};
 pub use state::nesting::Nesting;
 pub use state::tracking::{RowTracker, RowTrackers};
 pub use tables::derivation::bind_derivation;

@@ -542,7 +542,7 @@ impl TransactionBlock {
     }
 
     /// Rolls back to a savepoint, and returns its index.
-    pub(super) async fn rollback_to(&mut self, name: &str) -> Result<usize> {
+    pub(super) async fn rollback_to(&mut self, name: &str) -> Result<()> {
         let (index, settings) = self.current.rollback_to(name, &self.state.nesting.trackers)?;
         if self.state.audit.has_changes() {
             audit::record_savepoint_rollback(&self.state, &self.settings, name);
@@ -553,7 +553,7 @@ impl TransactionBlock {
         if self.state.preparation_count() > 0 {
             self.discard_preparations().await;
         }
-        Ok(index)
+        Ok(())
     }
 }
 

@@ -106,9 +106,9 @@ async fn control_transaction(
         cursors.close_without_hold();
     }
     if let Control::RollbackTo(name) = control
-        && let Some(depth) = block.current.depth_of(name)
+        && let Some(index) = block.current.savepoint_index(name)
     {
-        cursors.suspended.close_from(depth);
+        cursors.close_since(index);
     }
     // A cursor can outlive these statements, but the data that it sees cannot.
     if matches!(control, Control::Commit { .. } | Control::RollbackTo(_)) && !block.current.is_failed() {
@@ -152,15 +152,10 @@ async fn control_transaction(
             block.current.release(name)?;
             let remaining = block.current.savepoints();
             block.state.advisory.release_savepoints(remaining);
-            cursors.lock().release_savepoints(remaining);
-            cursors.suspended.release_savepoints(remaining);
+            cursors.release_savepoints(remaining);
             Ok("RELEASE")
         }
-        Control::RollbackTo(name) => {
-            let index = block.rollback_to(name).await?;
-            cursors.lock().close_since(index);
-            Ok("ROLLBACK")
-        }
+        Control::RollbackTo(name) => block.rollback_to(name).await.map(|()| "ROLLBACK"),
         Control::Prepare(gid) => Box::pin(prepare_transaction(block, cursors, gid)).await,
         Control::CommitPrepared(gid) | Control::RollbackPrepared(gid) => {
             let commit = matches!(control, Control::CommitPrepared(_));

@@ -1,17 +1,18 @@
-//! The client's DECLARE, FETCH and MOVE.
+//! The client's DECLARE, FETCH and MOVE, and the lifetime of its cursors and suspended results.
 //!
 //! Invariant: a cursor sees the database as of its declaration. As long as only FETCH follows, rows are streamed from
 //! the query. Any other statement may write or take a newer snapshot, so the remaining rows are first materialized.
 //! Tests: `plain_cursors_agree_with_postgresql`.
 
-use super::suspended::SuspendedResults;
+use super::suspended::{Origin, SuspendedResults};
 use crate::routines;
 use crate::statement::cursor_rows::CursorRows;
 use crate::statement::cursors::{Cursor, Declaration, DeclaredRows, OpenCursors};
 use crate::statement::{SessionState, StatementContext};
 use arrow_schema::Schema;
 use atoll_model::{Error, ErrorKind, Result, Row, Value, Zone, clock};
-use atoll_ports::session::{Execution, ResultColumn};
+use atoll_ports::cluster::Transaction;
+use atoll_ports::session::{BatchStream, Execution, ResultColumn};
 use atoll_query::row::{self, AuthorizedPlan, LockingCursor, RunContext};
 use atoll_sql::syntax::tree::{DeclareCursor, FetchDirection};
 use atoll_sql::types::Datum;
@@ -24,7 +25,8 @@ const MAX_CURSORS: usize = 256;
 /// Runs the client's statements on the session's cursors, and closes them when the session ends.
 pub(super) struct Cursors {
     session: Arc<SessionState>,
-    pub(super) suspended: SuspendedResults,
+    /// They are not among the session's open cursors, because no statement or routine can refer to them.
+    suspended: SuspendedResults,
 }
 
 impl Drop for Cursors {
@@ -42,8 +44,26 @@ impl Cursors {
         self.session.cursors.lock()
     }
 
+    /// Returns true if there is no cursor, and no suspended result that has yet to be materialized.
     pub(super) fn is_empty(&self) -> bool {
-        !self.session.cursors.is_used_and(|cursors| !cursors.is_empty())
+        self.suspended.is_empty() && !self.session.cursors.is_used_and(|cursors| !cursors.is_empty())
+    }
+
+    /// Returns true if another statement must first read the remaining rows of a query.
+    pub(super) fn has_running_query(&self) -> bool {
+        !self.suspended.is_empty() || self.session.cursors.is_used_and(OpenCursors::has_running_query)
+    }
+
+    /// Takes the remaining rows of a result, and returns the stream from which the client gets them.
+    pub(super) fn suspend(
+        &mut self,
+        rows: BatchStream,
+        txn: &dyn Transaction,
+        savepoint_depth: usize,
+        has_effects: bool,
+    ) -> BatchStream {
+        let space = row::cursor_spill_space(&self.session.shared.read_engine, txn);
+        self.suspended.add(rows, Origin { space, savepoint_depth, has_effects })
     }
 
     /// Executes the DECLARE statement `sql`. If `reads_all` is true, the cursor is materialized at once.
@@ -121,6 +141,18 @@ impl Cursors {
         self.session.cursors.if_used(OpenCursors::close_without_hold);
     }
 
+    /// Closes what was opened after the savepoint with the given index.
+    pub(super) fn close_since(&mut self, savepoint_index: usize) {
+        self.suspended.close_from(savepoint_index + 1);
+        self.lock().close_since(savepoint_index);
+    }
+
+    /// Passes what was opened after released savepoints to the innermost of the `remaining` ones.
+    pub(super) fn release_savepoints(&mut self, remaining: usize) {
+        self.suspended.release_savepoints(remaining);
+        self.lock().release_savepoints(remaining);
+    }
+
     pub(super) fn end_transaction(&mut self, committed: bool) {
         self.suspended.close_from(0);
         self.session.cursors.if_used(|cursors| cursors.end_transaction(committed));
@@ -129,10 +161,12 @@ impl Cursors {
 
     /// Materializes all open cursors and suspended results, so that later statements cannot affect them.
     pub(super) async fn materialize(&mut self) -> Result<()> {
+        // Every statement awaits this future, so it must be small.
+        if self.is_empty() { Ok(()) } else { Box::pin(self.read_remaining_rows()).await }
+    }
+
+    async fn read_remaining_rows(&mut self) -> Result<()> {
         self.suspended.materialize().await?;
-        if self.is_empty() {
-            return Ok(());
-        }
         let names: Vec<String> = self.lock().declarations().map(|(name, _)| name.clone()).collect();
         for name in names {
             // The query of an earlier cursor may have closed this one.

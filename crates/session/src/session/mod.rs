@@ -164,9 +164,7 @@ impl SqlSession {
     /// Like [`SqlSession::begin_statement`], for one of many statements. `pg_stat_activity` shows `sql`.
     pub(crate) async fn begin_next_statement(&mut self, sql: &Arc<str>) -> Result<StatementContext> {
         self.state.draws.if_used(|draws| draws.clear());
-        if !self.cursors.is_empty() {
-            Box::pin(self.cursors.materialize()).await?;
-        }
+        self.cursors.materialize().await?;
         let cx = self.begin_statement().await?;
         self.block.activity.set_active(sql, cx.settings(), cx.view.transaction_start, cx.view.execution_start);
         Ok(cx)
@@ -311,18 +309,14 @@ impl Session for SqlSession {
             Some(plan) => plan.is_likely_short(),
             None => control::is_short(&bound.syntax.statement),
         };
-        if !self.cursors.suspended.is_empty() {
-            return false;
-        }
         let catalog = self.block.catalog();
         let identity = self.block.identity();
         if !self.cursors.is_empty() {
-            let cursors = self.cursors.lock();
             match &bound.syntax.statement {
                 Statement::Fetch { direction, cursor } | Statement::Move { direction, cursor } => {
-                    return cursors.is_short_move(cursor, *direction);
+                    return self.cursors.lock().is_short_move(cursor, *direction);
                 }
-                Statement::Dml(_) if !cursors.has_running_query() => {}
+                Statement::Dml(_) if !self.cursors.has_running_query() => {}
                 // It may have to read or to free the rows of a cursor.
                 _ => return false,
             }
@@ -385,11 +379,9 @@ impl Session for SqlSession {
 
     fn suspend_result(&mut self, prepared: &Prepared, rows: BatchStream) -> BatchStream {
         let Some(txn) = self.block.current.txn() else { return rows };
-        let space = self.block.context(txn.clone(), Vec::new()).run_context().spill_space();
         let plan = Portal::new(prepared, &[]).ok().and_then(|portal| portal.bound.dml_plan());
         let has_effects = plan.is_none_or(|plan| plan.has_effects || plan.writes_or_locks());
-        let origin = suspended::Origin { space, savepoint_depth: self.block.current.savepoints(), has_effects };
-        self.cursors.suspended.add(rows, origin)
+        self.cursors.suspend(rows, &**txn, self.block.current.savepoints(), has_effects)
     }
 
     fn resume_statement(&mut self, prepared: &Prepared) {

@@ -68,9 +68,7 @@ impl Runner<'_> {
         if !self.block.current.is_used() && admission::must_wait() && self.needs_admission(portal) {
             Box::pin(admission::wait_for_turn()).await?;
         }
-        if !self.cursors.is_empty() || !self.cursors.suspended.is_empty() {
-            Box::pin(self.cursors.materialize()).await?;
-        }
+        self.cursors.materialize().await?;
         if self.block.state.advisory.has_any() {
             Box::pin(self.block.state.advisory.revalidate()).await?;
         }

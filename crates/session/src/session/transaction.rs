@@ -98,9 +98,9 @@ impl CurrentTransaction {
         self.0.as_ref().is_some_and(|o| o.used)
     }
 
-    /// Returns the number of savepoints up to and including the latest with this name.
-    pub(super) fn depth_of(&self, name: &str) -> Option<usize> {
-        find(&self.0.as_ref()?.savepoints, name).ok().map(|index| index + 1)
+    /// Returns the index of the latest savepoint with this name.
+    pub(super) fn savepoint_index(&self, name: &str) -> Option<usize> {
+        find(&self.0.as_ref()?.savepoints, name).ok()
     }
 
     /// Returns the number of savepoints.

@@ -93,6 +93,11 @@ struct CursorSpace {
     database: DatabaseId,
 }
 
+/// Returns a spill space that can outlive the statements of `txn`.
+pub fn cursor_spill_space(engine: &Arc<Engine>, txn: &dyn Transaction) -> Arc<dyn SpillSpace> {
+    Arc::new(CursorSpace { engine: engine.clone(), database: txn.counters().database() })
+}
+
 impl SpillSpace for CursorSpace {
     fn max_buffer_bytes(&self) -> usize {
         self.engine.max_spool_bytes()
@@ -126,7 +131,7 @@ impl RunContext {
 
     /// Returns a spill space that can outlive the statement.
     pub fn spill_space(&self) -> Arc<dyn SpillSpace> {
-        Arc::new(CursorSpace { engine: self.engine.clone(), database: self.txn.counters().database() })
+        cursor_spill_space(&self.engine, &*self.txn)
     }
 
     /// Removes the row IDs from the result of a plan, and tracks their rows. Returns `None` if the plan has no IDs.
