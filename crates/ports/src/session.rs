@@ -252,7 +252,8 @@ pub trait Session: Send {
     /// stream of the same rows, which those statements do not affect.
     fn suspend_result(&mut self, prepared: &Prepared, rows: BatchStream) -> BatchStream;
 
-    /// Reports a statement as active again, because the caller continues to read its result after a pause.
+    /// Reports a statement as active again, because the caller continues to read its result after a pause. As in
+    /// PostgreSQL, this restarts `statement_timeout`.
     fn resume_statement(&mut self, prepared: &Prepared);
 
     /// Executes a prepared statement. `params[i]` is NULL or has the type `prepared.param_types[i]`.
@@ -646,10 +647,15 @@ impl Canceller {
         self.deadline.store(deadline, Ordering::Relaxed);
     }
 
+    /// Returns the time at which the timeout expires, if one is running.
+    pub fn deadline(&self) -> Option<Instant> {
+        let deadline = self.deadline.load(Ordering::Relaxed);
+        (deadline != 0).then(|| *ORIGIN + Duration::from_micros(deadline))
+    }
+
     /// Returns true if the timeout has expired by `now`. Its expiry wakes no task.
     pub fn has_timed_out(&self, now: Instant) -> bool {
-        let deadline = self.deadline.load(Ordering::Relaxed);
-        deadline != 0 && now >= *ORIGIN + Duration::from_micros(deadline)
+        self.deadline().is_some_and(|deadline| now >= deadline)
     }
 
     /// Returns true if cancellation has been requested.

@@ -21,7 +21,7 @@ type PollDeadline = Arc<parking_lot::Mutex<Option<Instant>>>;
 #[derive(Clone)]
 pub struct Interrupt {
     canceller: Arc<Canceller>,
-    /// For work that continues while the canceller has no timeout, such as a suspended portal or a deferred trigger.
+    /// For work that starts while the canceller has no timeout, such as a deferred trigger or a shipped call.
     deadline: Option<Instant>,
     poll_deadline: Option<PollDeadline>,
 }
@@ -32,10 +32,12 @@ impl Interrupt {
         Interrupt { canceller, deadline: None, poll_deadline: None }
     }
 
-    /// Adds a timeout that starts now. Zero adds none.
+    /// Adds a timeout that starts now, unless it is zero or the canceller has one. Only the canceller's timeout pauses
+    /// while a client leaves a result suspended.
     #[must_use]
     pub fn with_timeout(self, timeout: Duration) -> Self {
-        Interrupt { deadline: (!timeout.is_zero()).then(|| Instant::now() + timeout), ..self }
+        let needs_deadline = !timeout.is_zero() && self.canceller.deadline().is_none();
+        Interrupt { deadline: needs_deadline.then(|| Instant::now() + timeout), ..self }
     }
 
     /// Adds the limit of a shipped call, whose host sees a cancel request only when the call yields.

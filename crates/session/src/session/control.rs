@@ -261,7 +261,7 @@ async fn control_cluster(block: &TransactionBlock, operation: &ClusterOperation)
 
 fn make_cancellable(execution: Execution, block: &TransactionBlock) -> Execution {
     let Execution::Batches { columns, schema, stream, tag } = execution else { return execution };
-    let stream = cancellable(stream, block.state.canceller.clone(), block.settings().statement_timeout());
+    let stream = cancellable(stream, block.state.canceller.clone());
     Execution::Batches { columns, schema, stream, tag }
 }
 

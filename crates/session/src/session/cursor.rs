@@ -8,7 +8,7 @@ use super::suspended::{Origin, SuspendedResults};
 use crate::routines;
 use crate::statement::cursor_rows::CursorRows;
 use crate::statement::cursors::{Cursor, Declaration, DeclaredRows, OpenCursors};
-use crate::statement::{SessionState, StatementContext};
+use crate::statement::{SessionState, StatementContext, cancellable};
 use arrow_schema::Schema;
 use atoll_model::{Error, ErrorKind, Result, Row, Value, Zone, clock};
 use atoll_ports::cluster::Transaction;
@@ -63,7 +63,9 @@ impl Cursors {
         has_effects: bool,
     ) -> BatchStream {
         let space = row::cursor_spill_space(&self.session.shared.read_engine, txn);
-        self.suspended.add(rows, Origin { space, savepoint_depth, has_effects })
+        let rows = self.suspended.add(rows, Origin { space, savepoint_depth, has_effects });
+        // The query may begin a wait while the client is idle, and then has no timer for the next fetch.
+        cancellable(rows, self.session.canceller.clone())
     }
 
     /// Executes the DECLARE statement `sql`. If `reads_all` is true, the cursor is materialized at once.

@@ -386,6 +386,7 @@ impl Session for SqlSession {
 
     fn resume_statement(&mut self, prepared: &Prepared) {
         let block = &self.block;
+        self.state.canceller.set_timeout(block.settings().statement_timeout());
         block.activity.set_active(&prepared.sql, block.settings(), block.transaction_start(), clock::now());
     }
 
@@ -394,6 +395,8 @@ impl Session for SqlSession {
         let audited = ClientAudit::begin(&mut self.block, portal, prepared, &params).inspect_err(|_| self.reject())?;
         let started_at = Instant::now();
         let SqlSession { state, owner, block, cursors, superuser_cache, .. } = &mut *self;
+        // The previous statement may have changed the timeout with `set_config`.
+        block.apply_pending_settings();
         let timeout = block.settings().statement_timeout();
         state.canceller.set_timeout(timeout);
         let now = clock::now();

@@ -20,7 +20,7 @@ pub(crate) fn interrupted(canceller: &Canceller, timeout: Duration) -> impl Futu
         };
         match Box::pin(tokio::time::timeout_at(deadline, canceller.cancelled())).await {
             Ok(()) => cancelled_error(),
-            Err(_) => Error::new(ErrorKind::QueryCanceled, "canceling statement due to statement timeout"),
+            Err(_) => timeout_error(),
         }
     }
 }
@@ -29,20 +29,40 @@ pub(crate) fn cancelled_error() -> Error {
     Error::new(ErrorKind::QueryCanceled, "canceling statement due to user request")
 }
 
-/// Wraps a stream so that it fails when it is [`interrupted`]. The stream ends after its first error.
-pub(crate) fn cancellable(stream: BatchStream, canceller: Arc<Canceller>, timeout: Duration) -> BatchStream {
-    let stop = Box::pin(async move { interrupted(&canceller, timeout).await });
-    stream::unfold((stream, stop, false), |(mut stream, mut stop, has_failed)| async move {
+fn timeout_error() -> Error {
+    Error::new(ErrorKind::QueryCanceled, "canceling statement due to statement timeout")
+}
+
+/// Like [`interrupted`], for the canceller's own timeout. Does not notice one that starts while there is none.
+async fn interrupted_at_deadline(canceller: &Canceller) -> Error {
+    while let Some(deadline) = canceller.deadline() {
+        let remaining = deadline.saturating_duration_since(std::time::Instant::now());
+        if remaining.is_zero() {
+            return timeout_error();
+        }
+        let error = interrupted(canceller, remaining).await;
+        // The timeout may have stopped or restarted meanwhile, because a suspended result is read ahead.
+        if canceller.is_cancelled() || canceller.deadline() == Some(deadline) {
+            return error;
+        }
+    }
+    interrupted(canceller, Duration::ZERO).await
+}
+
+/// Wraps a stream so that it fails on a cancel request, or when the canceller's timeout expires. The stream ends after
+/// its first error.
+pub(crate) fn cancellable(stream: BatchStream, canceller: Arc<Canceller>) -> BatchStream {
+    stream::unfold((stream, canceller, false), |(mut stream, canceller, has_failed)| async move {
         if has_failed {
             return None;
         }
         let item = tokio::select! {
             biased;
-            error = &mut stop => Err(error),
+            error = interrupted_at_deadline(&canceller) => Err(error),
             item = stream.next() => item?,
         };
         let has_failed = item.is_err();
-        Some((item, (stream, stop, has_failed)))
+        Some((item, (stream, canceller, has_failed)))
     })
     .boxed()
 }

@@ -203,7 +203,7 @@ impl StatementContext {
             let mut inner = stream;
             stream = futures::stream::poll_fn(move |context| owner.enter(|| inner.poll_next_unpin(context))).boxed();
         }
-        cancellable(stream, self.view.session.canceller.clone(), self.settings().statement_timeout())
+        cancellable(stream, self.view.session.canceller.clone())
     }
 
     /// Copies the session's `currval` of a sequence to the sequence that replaces it.

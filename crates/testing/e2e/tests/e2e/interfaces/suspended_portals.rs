@@ -7,6 +7,8 @@ use bytes::BytesMut;
 use postgres_protocol::IsNull;
 use postgres_protocol::message::backend::Message;
 use postgres_protocol::message::frontend;
+use std::thread;
+use std::time::Duration;
 
 type TestResult<T = ()> = Result<T, Box<dyn std::error::Error>>;
 
@@ -33,6 +35,14 @@ fn fetch(client: &mut Client, mut request: BytesMut, max_rows: i32) -> TestResul
         }
     }
     Ok(bytes)
+}
+
+/// Fetches all remaining rows from the portal. Returns true if that ends with an error.
+fn last_fetch_fails(client: &mut Client) -> TestResult<bool> {
+    let mut request = BytesMut::new();
+    frontend::execute(PORTAL, 0, &mut request)?;
+    frontend::sync(&mut request);
+    Ok(matches!(client.exchange(&request)?.last(), Some(Message::ErrorResponse(_))))
 }
 
 #[test]
@@ -83,10 +93,21 @@ fn error_in_unfetched_rows_fails_only_their_fetch() -> TestResult {
     fetch(client, bind("SELECT 1 / (100000 - g) FROM generate_series(1, 100000) g")?, 1)?;
     run(client, "RELEASE released; SAVEPOINT s; ROLLBACK TO s; SELECT 1");
     assert_eq!(fetch(client, BytesMut::new(), 20_000)?.len(), 20_000);
+    assert!(last_fetch_fails(client)?);
+    Ok(())
+}
 
-    let mut request = BytesMut::new();
-    frontend::execute(PORTAL, 0, &mut request)?;
-    frontend::sync(&mut request);
-    assert!(matches!(client.exchange(&request)?.last(), Some(Message::ErrorResponse(_))));
+#[test]
+fn each_fetch_has_its_own_timeout() -> TestResult {
+    const QUERY: &str = "
+        SELECT g FROM generate_series(1, 12000) g WHERE CASE WHEN g < 12000 THEN true ELSE pg_sleep(20) IS NULL END";
+    let server = Atoll::start();
+    let client = &mut connect(&server);
+    run(client, "BEGIN; SET atoll.executor = rows; SET statement_timeout = '1s'");
+    assert_eq!(fetch(client, bind(QUERY)?, 3)?, b"123");
+    thread::sleep(Duration::from_millis(1100));
+    // These are more rows than the server has read ahead.
+    assert_eq!(fetch(client, BytesMut::new(), 6000)?.len(), 6000);
+    assert!(last_fetch_fails(client)?);
     Ok(())
 }
