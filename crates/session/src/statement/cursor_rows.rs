@@ -9,7 +9,8 @@ use super::spooled_rows::SpooledRows;
 use arrow_array::RecordBatch;
 use atoll_model::{Error, ErrorKind, Result};
 use atoll_ports::session::BatchStream;
-use atoll_ports::spool::SpillSpace;
+use atoll_ports::spool::{SpillSpace, Spool};
+use atoll_query::read::ArrowBatches;
 use atoll_sql::syntax::tree::FetchDirection;
 use futures::{StreamExt, stream};
 use std::collections::VecDeque;
@@ -25,7 +26,7 @@ pub(crate) struct CursorRows {
     /// Consecutive batches, each with the number of its first row.
     window: VecDeque<(usize, RecordBatch)>,
     window_bytes: usize,
-    /// All rows after the window, once the cursor must keep them. A cursor that only streams never spills.
+    /// All rows after the window, once the cursor must keep them.
     spooled: Option<SpooledRows>,
     space: Arc<dyn SpillSpace>,
     /// The number of rows that the query has produced.
@@ -33,7 +34,8 @@ pub(crate) struct CursorRows {
     /// `None` once the query has ended.
     unread: Option<BatchStream>,
     position: usize,
-    /// True if the query or a spill file has raised an error. The cursor can outlive it through ROLLBACK TO.
+    /// True if the query or a spill file has raised an error, or a move was cancelled. The cursor can outlive that
+    /// through ROLLBACK TO.
     has_failed: bool,
 }
 
@@ -48,7 +50,9 @@ pub(super) struct Position {
 /// The rows that a movement has covered.
 #[derive(Default)]
 struct Covered {
-    /// `None` if they are only counted.
+    /// The first rows, if the query had to advance beyond them. They may have left the window.
+    passed: Spool<ArrowBatches>,
+    /// The other rows, or `None` if all rows are only counted.
     parts: Option<Vec<BatchStream>>,
     count: usize,
 }
@@ -84,13 +88,14 @@ impl CursorRows {
             while self.window_bytes <= WINDOW_BYTES && self.read().await? {}
             rest = self.unread.take();
         }
-        let mut covered = Covered { parts: Some(Vec::new()), count: 0 };
+        let mut covered = Covered { parts: Some(Vec::new()), ..Covered::default() };
         self.travel(direction, &mut covered).await?;
         if rest.is_some() {
             // The remaining rows go straight to the client.
             (self.window, self.window_bytes) = Default::default();
         }
-        Ok(stream::iter(covered.parts.unwrap_or_default()).chain(stream::iter(rest)).flatten().boxed())
+        let parts = stream::iter(covered.parts.unwrap_or_default()).chain(stream::iter(rest)).flatten();
+        Ok(stream::iter(covered.passed).chain(parts).boxed())
     }
 
     /// Executes MOVE, and returns the number of rows that FETCH would have returned.
@@ -132,6 +137,9 @@ impl CursorRows {
 
     /// Reads all remaining rows, which can spill.
     pub(crate) async fn materialize(&mut self) -> Result<()> {
+        if self.has_failed {
+            self.unread = None;
+        }
         if self.is_running() && self.spooled.is_none() {
             self.spooled = Some(SpooledRows::starting_at(self.produced + 1));
         }
@@ -173,14 +181,30 @@ impl CursorRows {
 
     async fn forward(&mut self, count: usize, covered: &mut Covered) -> Result<()> {
         let target = self.position.saturating_add(count);
-        while self.position < target {
-            if self.position < self.produced {
-                self.cover(self.position + 1..=target, covered)?;
-                self.position = target.min(self.produced);
-            } else if !self.read().await? {
-                self.position = self.produced + 1;
-                break;
+        // A move that does not finish loses the rows that it has passed.
+        self.has_failed = true;
+        while self.produced < target && self.is_running() {
+            if self.spooled.is_none() {
+                self.pass_window(covered)?;
             }
+            self.read().await?;
+        }
+        self.has_failed = false;
+        self.cover(self.position + 1..=target, covered)?;
+        self.position = target.min(self.produced + 1);
+        Ok(())
+    }
+
+    /// Moves to the last row that the query has produced, so that the window can drop the rows before it.
+    fn pass_window(&mut self, covered: &mut Covered) -> Result<()> {
+        while self.position < self.produced {
+            let (batch, offset) = self.find_in_window(self.position + 1)?;
+            let count = batch.num_rows() - offset;
+            if covered.parts.is_some() {
+                covered.passed.push(batch.slice(offset, count), &*self.space)?;
+            }
+            covered.count += count;
+            self.position += count;
         }
         Ok(())
     }
@@ -198,7 +222,15 @@ impl CursorRows {
             end = rows.start;
             covered.add(rows.len(), || spooled.read_backward(rows));
         }
-        (target..end).rev().try_for_each(|row| self.cover(row..=row, covered))?;
+        let first = target.max(1);
+        while end > first {
+            let (batch, offset) = self.find_in_window(end - 1)?;
+            let count = (offset + 1).min(end - first);
+            let batch = batch.clone();
+            let offsets = (offset + 1 - count..=offset).rev();
+            covered.add(count, || stream::iter(offsets.map(move |offset| Ok(batch.slice(offset, 1)))).boxed());
+            end -= count;
+        }
         self.position = target;
         Ok(())
     }
@@ -214,13 +246,19 @@ impl CursorRows {
                 covered.add(last + 1 - next, || spooled.read(next..last + 1));
                 break;
             }
-            let index = self.window.partition_point(|(first, _)| *first <= next).checked_sub(1);
-            let (first, batch) = &self.window[index.ok_or_else(cannot_move_backward)?];
-            let count = (first + batch.num_rows()).min(last + 1) - next;
-            covered.add(count, || stream::iter([Ok(batch.slice(next - first, count))]).boxed());
+            let (batch, offset) = self.find_in_window(next)?;
+            let count = (batch.num_rows() - offset).min(last + 1 - next);
+            covered.add(count, || stream::iter([Ok(batch.slice(offset, count))]).boxed());
             next += count;
         }
         Ok(())
+    }
+
+    /// Returns the batch that has a row, and the row's offset in it.
+    fn find_in_window(&self, row: usize) -> Result<(&RecordBatch, usize)> {
+        let index = self.window.partition_point(|(first, _)| *first <= row).checked_sub(1);
+        let (first, batch) = &self.window[index.ok_or_else(cannot_move_backward)?];
+        Ok((batch, row - first))
     }
 
     /// Reads the query's next batch. Returns false at the end of the query.

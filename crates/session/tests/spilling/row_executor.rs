@@ -130,3 +130,22 @@ async fn joins_spill() -> TestResult {
     ])
     .await
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn large_fetch_spills() -> TestResult {
+    const DECLARE: &str = "BEGIN; DECLARE c CURSOR FOR SELECT id, s FROM t; MOVE 10 IN c";
+    let (_server, mut client) = start(little_memory(), ROW_EXECUTOR).await?;
+    let all = client.run("SELECT id, s FROM t ORDER BY id").await?;
+    client.run(DECLARE).await?;
+    assert!(client.run("FETCH 5500 FROM c").await? == all[10..5510]);
+    assert!(client.run("FETCH BACKWARD 2000 FROM c").await?.iter().eq(all[3509..5509].iter().rev()));
+    assert!(client.run("FETCH 9000 FROM c").await? == all[3510..]);
+
+    let (_server, mut diskless) = start(WorkspaceOptions { spill_size: 1000, ..little_memory() }, ROW_EXECUTOR).await?;
+    diskless.run(&format!("{DECLARE}; SAVEPOINT s")).await?;
+    assert_eq!(diskless.error_sqlstate("FETCH 5500 FROM c").await, "53100");
+    // The cursor must not continue after the rows that the client has missed.
+    diskless.run("ROLLBACK TO s").await?;
+    assert_eq!(diskless.error_sqlstate("FETCH c").await, "55000");
+    Ok(())
+}
