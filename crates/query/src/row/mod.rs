@@ -63,7 +63,7 @@ pub use loading::shadow_fill::{
 };
 pub use loading::table_copier::TableCopier;
 pub use nested::{InsertScope, NestedOptions, NestedResult, postpone_insert, run_nested};
-pub use output::tag;
+pub use output::{client_result, tag};
 pub use point::{PointContext, run_point};
 pub use reads::observer::Observer;
 pub use route_kind::{RouteKind, RouteSet};

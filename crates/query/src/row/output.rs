@@ -9,9 +9,10 @@ use crate::datums;
 use crate::row_spool::RowSpool;
 use crate::rows;
 use arrow::array::RecordBatch;
+use arrow::datatypes::Schema;
 use atoll_model::{Result, Row, SqlType, Value};
 use atoll_ports::scheduler;
-use atoll_ports::session::{BatchStream, ResultColumn};
+use atoll_ports::session::{BatchStream, Execution, ResultColumn};
 use atoll_sql::algebra::Command;
 use atoll_sql::types::{Datum, Settings};
 use futures::future::BoxFuture;
@@ -86,28 +87,54 @@ pub(crate) fn spooled(
     rows: RowSpool,
     settings: Settings,
 ) -> Chunks {
-    let mut remaining = rows.len();
-    let mut rows = rows.into_iter();
-    let read = move || -> Option<Result<Chunk>> {
+    paced(chunked(rows.into_iter().map(move |values| row(&plan, &*session, &values?, &settings))))
+}
+
+/// Returns rows as a result. Unless there are only a few, they are read as the client receives them.
+///
+/// # Errors
+/// Those of the first rows.
+pub fn client_result(
+    columns: Arc<[ResultColumn]>,
+    rows: impl Iterator<Item = Result<Row>> + Send + 'static,
+    tag: &'static str,
+) -> Result<Execution> {
+    let mut chunks = chunked(rows);
+    Ok(match chunks.next().transpose()? {
+        Some(first) if !first.is_last => {
+            let stream = batches(&columns, paced(std::iter::once(Ok(first)).chain(chunks)));
+            Execution::Batches { columns, schema: Arc::new(Schema::empty()), stream, tag }
+        }
+        only => Execution::Rows { columns, rows: only.unwrap_or_default().rows, tag },
+    })
+}
+
+fn chunked(rows: impl Iterator<Item = Result<Row>> + Send) -> impl Iterator<Item = Result<Chunk>> + Send {
+    let mut rows = rows.peekable();
+    std::iter::from_fn(move || {
         let mut chunk = Chunk::default();
         let mut bytes = 0;
-        while remaining > 0 && !is_full(chunk.rows.len(), bytes) {
-            let converted = match rows.next()?.and_then(|values| row(&plan, &*session, &values, &settings)) {
-                Ok(converted) => converted,
-                Err(error) => return Some(Err(error)),
+        while !is_full(chunk.rows.len(), bytes) {
+            let row = match rows.next() {
+                Some(Ok(row)) => row,
+                Some(Err(error)) => return Some(Err(error)),
+                None => break,
             };
-            bytes += converted.iter().map(Value::size).sum::<usize>();
-            chunk.rows.push(converted);
-            remaining -= 1;
+            bytes += row.iter().map(Value::size).sum::<usize>();
+            chunk.rows.push(row);
         }
-        chunk.is_last = remaining == 0;
+        chunk.is_last = rows.peek().is_none();
         (!chunk.rows.is_empty()).then_some(Ok(chunk))
-    };
-    let paced = |chunk: Result<Chunk>| async move {
+    })
+}
+
+/// Returns chunks that never have to wait, and lets other tasks run between them.
+fn paced(chunks: impl Iterator<Item = Result<Chunk>> + Send + 'static) -> Chunks {
+    let pace = |chunk: Result<Chunk>| async move {
         scheduler::yield_now().await;
         chunk
     };
-    stream::iter(std::iter::from_fn(read)).then(paced).boxed()
+    stream::iter(chunks).then(pace).boxed()
 }
 
 /// Returns true if [`row`] passes every value of a type in its text format.

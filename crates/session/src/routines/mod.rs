@@ -136,7 +136,7 @@ pub(crate) async fn call(
 ) -> Result<Execution> {
     let output = statements::call(&mut Frame::new(cx, control)?, plan, parameters).await?;
     match output.columns {
-        Some(columns) => client_rows(&columns, output.rows.head(), &cx.identity().zone, "CALL"),
+        Some(columns) => client_rows(&columns, output.rows.into_iter(), &cx.identity().zone, "CALL"),
         None => Ok(Execution::Done { tag: "CALL", rows: None }),
     }
 }

@@ -5,20 +5,28 @@
 use atoll_model::{Result, Row, Zone};
 use atoll_ports::session::{Execution, ResultColumn};
 use atoll_query::datums;
+use atoll_query::row::client_result;
 use atoll_sql::algebra::OutputColumn;
 use atoll_sql::types::{Datum, Field, RowType, Settings};
+use std::sync::Arc;
 
 pub(crate) fn client_columns(row: &RowType) -> Vec<ResultColumn> {
     let column = |Field { name, ty }| datums::result_column(&OutputColumn { name, ty, origin: None, collation: None });
     row.fields.iter().cloned().map(column).collect()
 }
 
-pub(crate) fn client_rows(row: &RowType, rows: &[Vec<Datum>], zone: &Zone, tag: &'static str) -> Result<Execution> {
-    let columns = client_columns(row);
+pub(crate) fn client_rows(
+    row: &RowType,
+    rows: impl Iterator<Item = Result<Vec<Datum>>> + Send + 'static,
+    zone: &Zone,
+    tag: &'static str,
+) -> Result<Execution> {
+    let columns: Arc<[ResultColumn]> = client_columns(row).into();
+    let targets = columns.clone();
     let settings = Settings::with_zone(zone);
-    let convert = |row: &Vec<Datum>| -> Result<Row> {
-        row.iter().zip(&columns).map(|(value, column)| datums::to_result(value, &column.ty, &settings)).collect()
+    let convert = move |row: Result<Vec<Datum>>| -> Result<Row> {
+        let row = row?;
+        row.iter().zip(targets.iter()).map(|(value, column)| datums::to_result(value, &column.ty, &settings)).collect()
     };
-    let rows = rows.iter().map(convert).collect::<Result<_>>()?;
-    Ok(Execution::Rows { columns: columns.into(), rows, tag })
+    client_result(columns, rows.map(convert), tag)
 }

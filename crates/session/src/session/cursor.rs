@@ -127,7 +127,7 @@ impl Cursors {
             }
             Cursor::Routine(rows) => {
                 let fetched = rows.fetch(direction)?;
-                routines::client_rows(&rows.columns, &fetched, zone, "FETCH")
+                routines::client_rows(&rows.columns, fetched, zone, "FETCH")
             }
         }
     }

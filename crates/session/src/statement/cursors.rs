@@ -81,7 +81,7 @@ impl Cursor {
                 let row = batch.map(|batch| rows.plan.first_result_row(&batch)).transpose()?;
                 Ok((atoll_query::routines::result_row(&rows.plan.algebra).unwrap_or_default(), row))
             }
-            Cursor::Routine(rows) => Ok((rows.columns.clone(), rows.fetch(direction)?.pop())),
+            Cursor::Routine(rows) => Ok((rows.columns.clone(), rows.fetch_row(direction)?)),
         }
     }
 

@@ -6,18 +6,17 @@
 
 use super::current_row::CurrentRow;
 use super::cursor_rows::Position;
-use atoll_model::memory::Reservation;
 use atoll_model::{Error, ErrorKind, Result};
 use atoll_query::row::{RowSpool, RowTracker};
 use atoll_sql::syntax::tree::FetchDirection;
 use atoll_sql::types::{Datum, RowType};
+use parking_lot::Mutex;
 use std::sync::Arc;
 
 pub(crate) struct RoutineRows {
     pub(crate) columns: Arc<RowType>,
-    rows: RowSpool,
-    /// The spilled rows that were read last, and the index of the first.
-    page: (usize, Vec<Vec<Datum>>),
+    /// Shared with the results of FETCH, which load their rows only as the client receives them.
+    rows: Arc<StoredRows>,
     tracker: Option<Arc<RowTracker>>,
     /// The number of rows that the cursor has reached, including the skipped ones.
     reached: usize,
@@ -34,18 +33,18 @@ impl RoutineRows {
         tracker: Option<Arc<RowTracker>>,
         no_scroll: bool,
     ) -> Self {
-        let page = (0, Vec::new());
-        RoutineRows { columns, rows, page, tracker, reached: 0, skipped: Vec::new(), position: 0, no_scroll }
+        let rows = Arc::new(StoredRows { spool: rows, page: Mutex::default() });
+        RoutineRows { columns, rows, tracker, reached: 0, skipped: Vec::new(), position: 0, no_scroll }
     }
 
     /// Returns the size of the rows that are in memory.
     pub(super) fn bytes(&self) -> usize {
-        self.rows.head().iter().flatten().map(Datum::memory_size).sum()
+        self.rows.spool.head().iter().flatten().map(Datum::memory_size).sum()
     }
 
     /// Returns true if some of the rows are in a file.
     pub(super) fn is_spilled(&self) -> bool {
-        self.rows.head().len() < self.rows.len()
+        self.rows.spool.has_spilled()
     }
 
     pub(super) fn current_row(&self) -> Option<CurrentRow> {
@@ -71,12 +70,12 @@ impl RoutineRows {
 
     fn index_of(&self, number: usize) -> Option<usize> {
         let is_numbered = (1..=self.last_number()).contains(&number);
-        is_numbered.then(|| number - 1 + self.skipped.partition_point(|before| *before < number))
+        is_numbered.then(|| row_index(number, &self.skipped))
     }
 
     /// Numbers the rows up to `position`. Returns it, or the position after the last row if there are fewer.
     fn reach(&mut self, position: usize) -> Result<usize> {
-        while self.last_number() < position && self.reached < self.rows.len() {
+        while self.last_number() < position && self.reached < self.rows.spool.len() {
             if let Some(tracker) = &self.tracker
                 && tracker.skips(self.reached)?
             {
@@ -88,18 +87,22 @@ impl RoutineRows {
     }
 
     /// Moves the cursor, and returns the rows that FETCH yields.
-    pub(crate) fn fetch(&mut self, direction: FetchDirection) -> Result<Vec<Vec<Datum>>> {
-        let mut rows = Vec::new();
-        let mut bytes = 0;
-        let mut memory = Reservation::default();
-        for number in self.advance(direction)? {
-            let Some(index) = self.index_of(number) else { continue };
-            let row = self.read(index)?;
-            bytes += row.iter().map(Datum::memory_size).sum::<usize>();
-            memory.try_resize(bytes)?;
-            rows.push(row);
-        }
-        Ok(rows)
+    pub(crate) fn fetch(
+        &mut self,
+        direction: FetchDirection,
+    ) -> Result<impl Iterator<Item = Result<Vec<Datum>>> + Send + use<>> {
+        let numbers = self.advance(direction)?;
+        let existing = 1..=self.last_number();
+        let skipped = self.skipped.clone();
+        let rows = self.rows.clone();
+        let numbers = numbers.filter(move |number| existing.contains(number));
+        Ok(numbers.map(move |number| rows.read(row_index(number, &skipped))))
+    }
+
+    /// Like [`RoutineRows::fetch`], for a direction that yields at most one row.
+    pub(super) fn fetch_row(&mut self, direction: FetchDirection) -> Result<Option<Vec<Datum>>> {
+        let mut numbers = self.advance(direction)?;
+        numbers.find_map(|number| self.index_of(number)).map(|index| self.rows.read(index)).transpose()
     }
 
     /// Moves the cursor, and returns the number of rows that FETCH would yield.
@@ -110,7 +113,7 @@ impl RoutineRows {
     }
 
     /// Moves the cursor, and returns the positions whose rows FETCH yields.
-    fn advance(&mut self, direction: FetchDirection) -> Result<impl Iterator<Item = usize> + use<>> {
+    fn advance(&mut self, direction: FetchDirection) -> Result<impl Iterator<Item = usize> + Send + use<>> {
         use FetchDirection::{Absolute, Backward, BackwardAll, Forward, ForwardAll, Relative};
         let start = self.position;
         let requested = match direction {
@@ -132,16 +135,30 @@ impl RoutineRows {
             if yields_only_target { (target..target + 1, 0..0) } else { (start + 1..target + 1, target..start) };
         Ok(forward.chain(backward.rev()))
     }
+}
 
-    fn read(&mut self, index: usize) -> Result<Vec<Datum>> {
-        if let Some(row) = self.rows.head().get(index) {
+/// Returns the index of the row with this number. See [`RoutineRows::skipped`].
+fn row_index(number: usize, skipped: &[usize]) -> usize {
+    number - 1 + skipped.partition_point(|before| *before < number)
+}
+
+struct StoredRows {
+    spool: RowSpool,
+    /// The spilled rows that were read last, and the index of the first.
+    page: Mutex<(usize, Vec<Vec<Datum>>)>,
+}
+
+impl StoredRows {
+    fn read(&self, index: usize) -> Result<Vec<Datum>> {
+        if let Some(row) = self.spool.head().get(index) {
             return Ok(row.clone());
         }
-        let (first, rows) = &self.page;
-        if !(*first..first + rows.len()).contains(&index) {
-            self.page = (index, self.rows.read_from(index)?);
+        let mut page = self.page.lock();
+        let (first, rows) = &mut *page;
+        if !(*first..*first + rows.len()).contains(&index) {
+            *rows = self.spool.read_from(index)?;
+            *first = index;
         }
-        let (first, rows) = &self.page;
-        Ok(rows[index - first].clone())
+        Ok(rows[index - *first].clone())
     }
 }

@@ -171,6 +171,22 @@ fn small_transactions_share_the_memory_of_their_role() {
 }
 
 #[test]
+fn fetch_from_the_cursor_of_a_routine_exceeds_the_memory_of_its_role() {
+    let atoll = Atoll::start();
+    run(&mut connect(&atoll), "CREATE ROLE analyst LOGIN; ALTER ROLE analyst SET atoll.memory_limit = '8MB'");
+    let client = &mut connect_analyst(&atoll);
+    await_query_result(client, "SHOW atoll.memory_limit", &["8MB"]);
+    run(
+        client,
+        "BEGIN; DO $$ DECLARE c refcursor = 'c'; BEGIN
+           OPEN c SCROLL FOR SELECT g, repeat('x', 2000) FROM generate_series(1, 5000) g; END $$",
+    );
+    let row = |number: u32| format!("{number},{}", "x".repeat(2000));
+    assert!(rows(client, "FETCH ALL FROM c").into_iter().eq((1..=5000).map(row)));
+    assert!(rows(client, "FETCH BACKWARD 600 FROM c").into_iter().eq((4401..=5000).rev().map(row)));
+}
+
+#[test]
 fn locking_queries_exceed_the_memory_of_their_role() {
     let atoll = Atoll::start();
     let admin = &mut connect(&atoll);
