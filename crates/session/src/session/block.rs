@@ -541,7 +541,7 @@ impl TransactionBlock {
         self.current.savepoint(name.to_owned(), self.settings.clone(), &self.state.nesting.trackers)
     }
 
-    /// Rolls back to a savepoint, and returns its index.
+    /// Rolls back to a savepoint.
     pub(super) async fn rollback_to(&mut self, name: &str) -> Result<()> {
         let (index, settings) = self.current.rollback_to(name, &self.state.nesting.trackers)?;
         if self.state.audit.has_changes() {

@@ -135,7 +135,7 @@ async fn joins_spill() -> TestResult {
 async fn large_fetch_spills() -> TestResult {
     const DECLARE: &str = "BEGIN; DECLARE c CURSOR FOR SELECT id, s FROM t; MOVE 10 IN c";
     let (_server, mut client) = start(little_memory(), ROW_EXECUTOR).await?;
-    let all = client.run("SELECT id, s FROM t ORDER BY id").await?;
+    let all = client.run("SELECT id, s FROM t").await?;
     client.run(DECLARE).await?;
     assert!(client.run("FETCH 5500 FROM c").await? == all[10..5510]);
     assert!(client.run("FETCH BACKWARD 2000 FROM c").await?.iter().eq(all[3509..5509].iter().rev()));
