@@ -39,7 +39,7 @@ pub(super) async fn build(cx: &StatementContext, table: &Arc<Table>, index: &Ind
     if index.hidden.is_empty() || index.invalid {
         return Ok(());
     }
-    index_progress::begin_pass(progress, cx, table);
+    index_progress::begin_pass(progress, cx, table, index);
     Box::pin(start_build(cx, table, index)?.update_all(progress)).await
 }
 

@@ -3,7 +3,7 @@
 //! Invariant: the counts of rows are those of the latest pass over the table.
 
 use crate::statement::StatementContext;
-use atoll_model::{Catalog, CatalogCommand, Table};
+use atoll_model::{Catalog, CatalogCommand, Fragment, Index, Table};
 use atoll_ports::progress::{Command, IndexCommand, IndexPhase, Progress};
 use atoll_query::system::index_oids;
 
@@ -23,10 +23,10 @@ pub(super) fn set_index(progress: &Progress, catalog: &Catalog, table: &Table, n
     }
 }
 
-/// Reports the start of a pass over the rows of a table.
-pub(super) fn begin_pass(progress: &Progress, cx: &StatementContext, table: &Table) {
+/// Reports the start of a pass over the rows of an index.
+pub(super) fn begin_pass(progress: &Progress, cx: &StatementContext, table: &Table, index: &Index) {
     progress.update(|state| state.phase = IndexPhase::Building);
-    progress.begin_phase("computing index values", estimated_rows(cx, table));
+    progress.begin_phase("computing index values", indexed_rows(cx, table, index));
 }
 
 /// Reports the start of a validation that will read about `total_rows`, or an unknown number if that is zero.
@@ -37,6 +37,15 @@ pub(super) fn begin_validation(progress: &Progress, total_rows: u64) {
 
 /// Returns the number of rows in a table, according to its statistics.
 pub(super) fn estimated_rows(cx: &StatementContext, table: &Table) -> u64 {
+    rows_in(cx, table, &table.fragments)
+}
+
+/// Like [`estimated_rows`], for the fragments that the build of an index reads.
+pub(super) fn indexed_rows(cx: &StatementContext, table: &Table, index: &Index) -> u64 {
+    rows_in(cx, table, &table.fragments[table.indexed_fragments(index)])
+}
+
+fn rows_in(cx: &StatementContext, table: &Table, fragments: &[Fragment]) -> u64 {
     let sites = cx.shared.cluster.sites();
-    table.fragments.iter().map(|fragment| sites.statistics(table, fragment.id).rows).sum()
+    fragments.iter().map(|fragment| sites.statistics(table, fragment.id).rows).sum()
 }

@@ -78,12 +78,16 @@ impl TableCodec {
         position_of: impl Fn(usize) -> usize,
         mut read: impl FnMut(usize) -> Result<Value>,
     ) -> Result<()> {
-        for column in &self.derived {
-            for (place, value) in values.iter_mut().enumerate() {
-                if position_of(place) == column.position && is_marker(value) {
-                    probes::rare("rows: derives a hidden value for a read");
-                    *value = column.index.value(column.nth, |position| read(*position))?;
-                }
+        if self.derived.is_empty() {
+            return Ok(());
+        }
+        // Each partition can add derived columns, so they are searched only for a value that may be a marker.
+        for (place, value) in values.iter_mut().enumerate() {
+            if is_marker(value)
+                && let Some(column) = self.derived.iter().find(|column| column.position == position_of(place))
+            {
+                probes::rare("rows: derives a hidden value for a read");
+                *value = column.index.value(column.nth, |position| read(*position))?;
             }
         }
         Ok(())

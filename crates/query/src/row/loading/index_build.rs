@@ -63,7 +63,7 @@ impl<'a> IndexBuild<'a> {
         txn.check_sees_all_rows(self.table).await?;
         let is_clustered = self.cx.cluster.term() != 0 && is_embedded(&txn.catalog(), self.table);
         let concurrency = if is_clustered { CONCURRENT_FRAGMENTS } else { 1 };
-        let mut unfinished: VecDeque<Cursor> = (0..self.table.fragments.len()).map(|at| (at, None)).collect();
+        let mut unfinished: VecDeque<Cursor> = self.table.indexed_fragments(self.index).map(|at| (at, None)).collect();
         while !unfinished.is_empty() {
             let cursors = unfinished.drain(..concurrency.min(unfinished.len())).collect();
             for cursor in self.update_next_chunks(cursors, progress).await?.into_iter().rev() {
@@ -248,9 +248,10 @@ impl<'a> IndexBuild<'a> {
         Ok(false)
     }
 
-    /// Reads some columns of all fragments in one snapshot, and lets other tasks run between the batches.
+    /// Reads some columns of all indexed fragments in one snapshot, and lets other tasks run between the batches.
     fn scan_all(&self, columns: &[usize]) -> BoxStream<'_, Result<RecordBatch>> {
-        let fragments: Vec<_> = (0..self.table.fragments.len()).map(|position| self.fragment(position)).collect();
+        let fragments: Vec<_> =
+            self.table.indexed_fragments(self.index).map(|position| self.fragment(position)).collect();
         // The snapshot covers the sites that are known before the first read.
         for fragment in &fragments {
             self.cx.txn.site_for_read(fragment);

@@ -16,7 +16,7 @@ use target::Fill;
 /// Runs transactions of its own, and can be repeated after an error.
 pub(super) async fn fill(cx: &StatementContext, table: RelationId, index: IndexId, progress: &Progress) -> Result<()> {
     let fill = Fill { cx, table, index, progress };
-    let (_, definition) = fill.resolve(&cx.view.session.committed_catalog())?;
+    let (_, definition) = fill.resolve_committed()?;
     if !definition.is_ready() {
         return Err(Error::internal(format!("writers do not maintain index \"{}\" yet", definition.name)));
     }

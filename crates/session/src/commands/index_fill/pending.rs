@@ -35,7 +35,7 @@ impl Fill<'_> {
         let search = |cx: StatementContext| async move {
             let (table, index) = self.resolve(&cx.catalog())?;
             if is_validation {
-                index_progress::begin_validation(self.progress, index_progress::estimated_rows(&cx, &table));
+                index_progress::begin_validation(self.progress, index_progress::indexed_rows(&cx, &table, &index));
             }
             start_build(&cx, &table, &index)?.has_pending_rows(self.progress).await
         };
@@ -44,11 +44,13 @@ impl Fill<'_> {
 
     /// Makes one pass over the rows. It takes the fragments by their IDs, so it also covers those that splits create.
     pub(super) async fn update_rows(self) -> Result<()> {
-        index_progress::begin_pass(self.progress, self.cx, &*self.committed_table()?);
+        let (table, index) = self.resolve_committed()?;
+        index_progress::begin_pass(self.progress, self.cx, &table, &index);
         let mut last = None;
         loop {
-            let table = self.committed_table()?;
-            last = table.fragments.iter().map(|fragment| fragment.id).filter(|id| Some(*id) > last).min();
+            let (table, index) = self.resolve_committed()?;
+            let fragments = &table.fragments[table.indexed_fragments(&index)];
+            last = fragments.iter().map(|fragment| fragment.id).filter(|id| Some(*id) > last).min();
             let Some(fragment) = last else { return Ok(()) };
             self.update_fragment(fragment).await?;
         }

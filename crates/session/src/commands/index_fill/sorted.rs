@@ -60,13 +60,13 @@ struct Chunk {
 impl Fill<'_> {
     pub(super) async fn merge_sorted_entries(self) -> Result<()> {
         let catalog = self.cx.view.session.committed_catalog();
-        let (table, _) = self.resolve(&catalog)?;
+        let (table, declared) = self.resolve(&catalog)?;
         let is_filled =
             |own: &&Index| own.is_maintained() && (own.id == self.index || own.is_order_of(Some(self.index)));
         let mut by_site: BTreeMap<SiteId, Vec<Tree>> = BTreeMap::new();
         let mut total_rows = 0;
         for index in table.indexes.iter().filter(is_filled) {
-            for fragment in &table.fragments {
+            for fragment in &table.fragments[table.indexed_fragments(&declared)] {
                 let rows = self.cx.shared.cluster.sites().statistics(&table, fragment.id).rows;
                 for site in fragment.all_replicas() {
                     by_site.entry(site).or_default().push(Tree { site, fragment: fragment.id, index: index.id });
@@ -94,17 +94,18 @@ impl Fill<'_> {
         self.check_all_fragments().await
     }
 
-    /// Checks the expressions for all rows, unless the sort of the only fragment of the table `sorted` has done that.
+    /// Checks the expressions for all rows, unless the sort of the only indexed fragment of `sorted` has done that.
     /// A row for which one [fails](derived_values::Derivation) can move to a fragment that is sorted already, or new.
     async fn check_expressions(self, sorted: Option<&Table>) -> Result<()> {
         let check = |cx: StatementContext| async move {
             let (table, index) = self.resolve(&cx.catalog())?;
             let is_derived = index.removals.is_some() && derived_values::marks_earlier_rows(&table, &index);
-            let is_checked = sorted.and_then(only_fragment).is_some_and(|id| only_fragment(&table) == Some(id));
+            let sorted_fragment = sorted.and_then(|sorted| only_fragment(sorted, &index));
+            let is_checked = sorted_fragment.is_some_and(|id| only_fragment(&table, &index) == Some(id));
             if !is_derived || is_checked {
                 return Ok(());
             }
-            index_progress::begin_validation(self.progress, index_progress::estimated_rows(&cx, &table));
+            index_progress::begin_validation(self.progress, index_progress::indexed_rows(&cx, &table, &index));
             start_build(&cx, &table, &index)?.check_expressions(self.progress).await
         };
         phase::run(self.cx, check).await
@@ -119,7 +120,7 @@ impl Fill<'_> {
             }
             // The check reads the entries, and their number is unknown for a partial index.
             let is_partial = index.definition.as_ref().is_some_and(|definition| definition.predicate.is_some());
-            let total_rows = if is_partial { 0 } else { index_progress::estimated_rows(&cx, &table) };
+            let total_rows = if is_partial { 0 } else { index_progress::indexed_rows(&cx, &table, &index) };
             index_progress::begin_validation(self.progress, total_rows);
             self.progress.scope(cx.txn.check_unique_index(&table, index.id)).await
         };
@@ -239,8 +240,8 @@ impl Fill<'_> {
     }
 }
 
-fn only_fragment(table: &Table) -> Option<FragmentId> {
-    match table.fragments.as_slice() {
+fn only_fragment(table: &Table, index: &Index) -> Option<FragmentId> {
+    match &table.fragments[table.indexed_fragments(index)] {
         [fragment] => Some(fragment.id),
         _ => None,
     }

@@ -24,7 +24,7 @@ impl Fill<'_> {
         })
     }
 
-    pub(super) fn committed_table(self) -> Result<Arc<Table>> {
-        Ok(self.resolve(&self.cx.view.session.committed_catalog())?.0)
+    pub(super) fn resolve_committed(self) -> Result<(Arc<Table>, Index)> {
+        self.resolve(&self.cx.view.session.committed_catalog())
     }
 }

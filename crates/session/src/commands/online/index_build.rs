@@ -75,18 +75,33 @@ impl Target {
 
     /// Ends the phase in which the index `is_ready` or not, unless that phase is over.
     pub(super) async fn advance(self, cx: &StatementContext, is_ready: bool) -> Result<()> {
+        // Such a build has no rows to update, and markers would make the rows of all other partitions slower to read.
+        let is_empty_partition = !is_ready && self.belongs_to_empty_partition(cx).await?;
         let advance = |cx: StatementContext| async move {
             crate::commands::locks::lock_relations(&cx, &[self.table]).await?;
             let (table, index) = self.resolve(&cx.catalog())?;
             if !index.invalid || index.is_ready() != is_ready {
                 return Ok(());
             }
-            let may_sort = !is_ready && cx.shared.cluster.maintenance().all_nodes_run(Release::V0_6);
+            let may_sort =
+                !is_ready && !is_empty_partition && cx.shared.cluster.maintenance().all_nodes_run(Release::V0_6);
             let change =
                 if may_sort { maintain_index(&cx, &table, &index)? } else { TableChange::AdvanceIndex(index.id) };
             cx.txn.apply(CatalogCommand::AlterTable { table: table.name.clone(), change }).await
         };
         phase::run(cx, advance).await
+    }
+
+    async fn belongs_to_empty_partition(self, cx: &StatementContext) -> Result<bool> {
+        let (table, index) = self.resolve(&cx.shared.cluster.catalog())?;
+        let Some(positions) = table.guarded_fragments(&index) else { return Ok(false) };
+        for position in positions {
+            let size = cx.shared.cluster.sites().current_size(&table, table.fragments[position].id).await;
+            if size.is_none_or(|size| size.rows > 0) {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 }
 

@@ -146,7 +146,7 @@ pub(super) fn attach(
     }
     partition_views::check(binder, &preview.after(bound)?, &views, &name)?;
     if let Some((steps, source)) = transfer {
-        steps.carry_indexes(catalog, &source, target, &indexes, bound);
+        steps.carry_indexes(catalog, &preview.after(bound)?, &source, target, &indexes, bound);
     }
     Ok(())
 }
@@ -445,7 +445,7 @@ pub(super) fn detach(
         partition_views::warn_of_lost_access(&after, &views, detached, bound);
     }
     if is_transferred {
-        steps.carry_indexes(catalog, table, &target, &indexes, bound);
+        steps.carry_indexes(catalog, &preview.after(bound)?, table, &target, &indexes, bound);
     }
     Ok(())
 }

@@ -340,10 +340,12 @@ pub(super) struct TransferSteps {
 
 impl TransferSteps {
     /// Lets the transfer bring the indexes along that later steps would build. `source` and `target` are the tables
-    /// just before it. An index of an attached table that does not fit is built there again, with its guards.
+    /// just before it, and `after` has the catalog after all steps. An index of an attached table that does not fit is
+    /// built there again, with its guards.
     pub(super) fn carry_indexes(
         &self,
         catalog: &Catalog,
+        after: &Binder<'_>,
         source: &Table,
         target: &Table,
         created: &[CreatedIndex],
@@ -361,9 +363,9 @@ impl TransferSteps {
                 // Without its guards, an index of one partition must have entries for the others too.
                 let is_complete =
                     guards.is_none_or(|count| count > 0 && index.hidden_column(HiddenValue::Member).is_some());
-                // The rows of the other partitions would have to derive their values from the guards.
+                let marks_other_partitions = guards.is_some() && derived_values::marks_earlier_rows(source, index);
                 is_complete
-                    && (guards.is_none() || !derived_values::marks_earlier_rows(source, index))
+                    && (!marks_other_partitions || can_keep_markers(after, &table, &new, index))
                     && source.new_index(index).declared().has_same_entries(&new.declared())
                     && source.with_order(index).all(|own| !own.invalid && target.has_room_for(own))
             };
@@ -391,4 +393,17 @@ impl TransferSteps {
             bound.steps.splice(self.first_locking..self.first_locking, rebuilt.into_iter().map(DdlStep::Replace));
         }
     }
+}
+
+/// Returns true if the index `new` of a partition can have the markers of its `original`. The rows of the other
+/// partitions get them too, so all sites of the table must be able to derive NULL from the guards.
+fn can_keep_markers(after: &Binder<'_>, table: &RelationName, new: &NewIndex, original: &Index) -> bool {
+    let Some(table) = after.catalog.table(table) else { return false };
+    let Some(index) = table.declared_indexes().find(|own| new.name.as_ref() == Some(&own.name)) else { return false };
+    if table.guarded_fragments(index).is_none() || !after.catalog.sites().has_only_embedded_replicas(table) {
+        return false;
+    }
+    let Ok(Some(bound)) = after.definitions.relation(&table.name) else { return false };
+    let form = schema::derivable_form(table, index, &bound.computed, &schema::DEFINITION_SETTINGS);
+    form.is_some_and(|form| form.case_locale == original.case_locale)
 }

@@ -93,12 +93,12 @@ pub(super) fn maintain_index(
 }
 
 fn can_mark_rows(table: &Table, index: &Index) -> bool {
-    // The rows of other partitions must read as NULL, whatever becomes of their bounds.
+    // The rows of other partitions get the markers too. They must derive NULL, because they get no entries.
     let has_guards = table.partition_member(&index.name).is_some_and(|member| member.guards > 0);
     !index.hidden.is_empty()
         && index.hidden.iter().all(|(_, content)| derived_values::marker(*content).is_some())
         && !table.is_shadow_index(index.id)
-        && !has_guards
+        && (!has_guards || table.guarded_fragments(index).is_some())
 }
 
 /// Gives all rows [markers](derived_values::marker) for the hidden values of an index. That takes new columns, because

@@ -1,10 +1,11 @@
 //! Relates the stored indexes of a table to their declarations.
 
 use crate::{
-    CollatedOrder, ColumnId, Deferral, HiddenValue, Index, IndexDefinition, IndexId, IndexKey, KeyEncoding, KeySource,
-    NewIndex, Table, Value,
+    CollatedOrder, ColumnId, Deferral, FragmentBounds, HiddenValue, Index, IndexDefinition, IndexId, IndexKey,
+    KeyEncoding, KeySource, NewIndex, SqlType, Table, Value,
 };
 use std::borrow::Cow;
+use std::ops::Range;
 
 impl Index {
     /// Returns the declaration.
@@ -100,6 +101,41 @@ impl Table {
     /// Returns the secondary indexes that have all their rows.
     pub fn valid_indexes(&self) -> impl Iterator<Item = &Index> {
         self.indexes.iter().filter(|index| !index.invalid)
+    }
+
+    /// Returns the positions of the fragments whose rows can have entries in an index.
+    pub fn indexed_fragments(&self, index: &Index) -> Range<usize> {
+        self.guarded_fragments(index).unwrap_or(0..self.fragments.len())
+    }
+
+    /// Returns the positions of the fragments of the partition that owns an index, if its guards are *exact*: they hold
+    /// for no row of another partition, including one that is attached later.
+    pub fn guarded_fragments(&self, index: &Index) -> Option<Range<usize>> {
+        let member = self.partition_member(&index.name).filter(|member| member.guards > 0)?;
+        let partition = self.fragments.position_of(&member.fragment)?;
+        let is_exact = !self.fragments.are_salted()
+            && self.fragments.ancestors(partition).all(|position| self.has_exact_guards(position));
+        is_exact.then(|| self.fragments.subtree(partition))
+    }
+
+    /// Returns true if SQL is known to compare the key of a partition with its bounds as the placement of rows does.
+    fn has_exact_guards(&self, partition: usize) -> bool {
+        let is_list = match self.fragments[partition].bounds.own() {
+            FragmentBounds::List(_) => true,
+            FragmentBounds::Range { .. } => false,
+            // The guards of a default partition change with its siblings.
+            _ => return false,
+        };
+        let key = self.partition_key(self.fragments.parent(partition));
+        self.key_positions_of(key).into_iter().map(|position| &self.columns[position]).all(|column| {
+            let compares_alike = match &column.ty {
+                // The database's collation can order strings differently, but is deterministic.
+                SqlType::Text | SqlType::Varchar(_) => is_list && column.collation.is_none(),
+                SqlType::Bool | SqlType::Uuid => true,
+                other => other.integer_limits().is_some() || other.is_date_or_timestamp(),
+            };
+            compares_alike && column.has_stored_order()
+        })
     }
 
     /// Returns the positions of the columns that a covering index stores in the payloads of its entries.

@@ -111,6 +111,10 @@ fn works_on_all_members_of_three_groups() {
     run(&mut client, "UPDATE t SET n = NULL WHERE id = 29");
     run(&mut client, "REINDEX INDEX CONCURRENTLY i");
     check_index(&mut client);
+
+    run(&mut client, "CREATE INDEX CONCURRENTLY ON b (s, n)");
+    run(&mut client, "UPDATE t SET s = 'b' WHERE id % 2 = 0");
+    check_index(&mut client);
 }
 
 /// Indexes whose hidden values sites can derive, each with a condition that the index serves.
@@ -242,6 +246,62 @@ fn derived_keys_are_unique_and_are_restored_from_earlier_rows() {
         assert_eq!(rows(&mut client, &first), ["3", "1", "10", "11"]);
         assert_eq!(verify_findings(&mut client, &format!("VERIFY TABLE {table}")), Vec::<String>::new());
     }
+}
+
+/// Checks that the partitions `a` and `b1` have unique values of `n`, and that `b2` need not.
+fn check_partition_indexes(client: &mut Client, table: &str) {
+    assert_eq!(verify_findings(client, &format!("VERIFY TABLE {table}")), Vec::<String>::new());
+    for row in ["(1, 2)", "(101, 2)"] {
+        assert_eq!(expect_sql_error(client, &format!("INSERT INTO {table} VALUES {row}")).0, "23505", "{row}");
+    }
+    run(client, &format!("INSERT INTO {table} VALUES (151, 2), (153, 2); DELETE FROM {table} WHERE id IN (151, 153)"));
+    assert_eq!(rows(client, &format!("SELECT id FROM {table} WHERE id >= 0 AND id < 100 AND lower(s) = 's4'")), ["4"]);
+}
+
+#[test]
+fn builds_and_transfers_of_the_indexes_of_a_partition_write_no_row() {
+    let atoll = Atoll::start();
+    let updates = || atoll.metric(r#"database_writes_total{site="main",operation="update"}"#);
+    let client = &mut connect(&atoll);
+    run(
+        client,
+        "CREATE TABLE t (id int PRIMARY KEY, n int, s text) PARTITION BY RANGE (id);
+         CREATE TABLE a PARTITION OF t FOR VALUES FROM (0) TO (100);
+         CREATE TABLE b PARTITION OF t FOR VALUES FROM (100) TO (200) PARTITION BY RANGE (id);
+         CREATE TABLE b1 PARTITION OF b FOR VALUES FROM (100) TO (150);
+         CREATE TABLE b2 PARTITION OF b FOR VALUES FROM (150) TO (200);
+         CREATE TABLE c PARTITION OF t FOR VALUES FROM (200) TO (300)",
+    );
+    run(client, "INSERT INTO t SELECT g, g % 100, 'S' || g FROM generate_series(0, 198, 2) g");
+    run(client, "CREATE INDEX CONCURRENTLY ON a (lower(s))");
+    for partition in ["a", "b1", "c"] {
+        run(client, &format!("CREATE UNIQUE INDEX CONCURRENTLY ON {partition} (n)"));
+    }
+    assert_eq!(updates(), 0.0);
+    run(client, "SET enable_seqscan = off");
+    check_partition_indexes(client, "t");
+
+    for (partition, from) in [("a", 0), ("b", 100)] {
+        run(client, &format!("ALTER TABLE t DETACH PARTITION {partition}"));
+        assert_eq!(verify_findings(client, &format!("VERIFY TABLE {partition}")), Vec::<String>::new());
+        assert_eq!(expect_sql_error(client, &format!("INSERT INTO {partition} VALUES ({from} + 1, 2)")).0, "23505");
+        run(client, &format!("ALTER TABLE t ATTACH PARTITION {partition} FOR VALUES FROM ({from}) TO ({from} + 100)"));
+        check_partition_indexes(client, "t");
+    }
+    assert_eq!(updates(), 0.0);
+
+    // A row that leaves the partition frees its key, and one that arrives takes its own.
+    run(client, "UPDATE t SET id = 220 WHERE id = 20; UPDATE t SET id = 3, n = -1 WHERE id = 170");
+    run(client, "INSERT INTO t VALUES (5, 20); UPDATE t SET s = s || '!' WHERE id IN (10, 110, 160)");
+    for row in ["(7, -1)", "(201, 20)"] {
+        assert_eq!(expect_sql_error(client, &format!("INSERT INTO t VALUES {row}")).0, "23505", "{row}");
+    }
+    check_partition_indexes(client, "t");
+
+    let repository = tempfile::tempdir().expect("should create a directory");
+    run(client, &format!("BACKUP TO '{}'", repository.path().display()));
+    run(client, &format!("RESTORE TABLE t AS restored FROM '{}'", repository.path().display()));
+    check_partition_indexes(client, "restored");
 }
 
 /// A database, its options, the collation of a column, and that column's lowercase form of `IΣ`.
