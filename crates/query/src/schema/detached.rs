@@ -2,6 +2,7 @@
 
 use super::computed::{ComputedBinder, uses_sort_keys};
 use super::tables::input_table;
+use crate::catalogs::ATOLL;
 use crate::user_types;
 use atoll_model::{Catalog, Index, Result, Table, derived_values};
 use atoll_sql::algebra::{self, Computed, ComputedIndex, ComputedKey, Expr, ExprKind};
@@ -31,7 +32,8 @@ impl Schema for BuiltIns<'_> {
     }
 
     fn has_schema(&self, name: &str) -> bool {
-        name == "pg_catalog"
+        // A key with COLLATE inside its expression calls `atoll.equality_key`.
+        name == "pg_catalog" || name == ATOLL
     }
 
     fn table(&self, _: &str, _: &str) -> Result<Option<Arc<algebra::Table>>> {

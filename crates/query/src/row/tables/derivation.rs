@@ -74,7 +74,8 @@ impl Derivation for IndexDerivation {
         {
             return Ok(vec![Value::Null; self.index.hidden.len()]);
         }
-        let keys = self.bound.keys.iter().map(|key| evaluate(&key.expr)).collect::<Result<Vec<_>>>()?;
+        let keys = self.bound.keys.iter().map(|key| evaluate(key.collation_key.as_ref().unwrap_or(&key.expr)));
+        let keys = keys.collect::<Result<Vec<_>>>()?;
         self.index.hidden.iter().map(|(_, content)| hidden_value(&self.index, &self.bound, *content, &keys)).collect()
     }
 }

@@ -364,6 +364,22 @@ fn derived_keys_follow_the_case_mapping_of_a_locale() -> io::Result<()> {
 }
 
 #[test]
+fn key_with_a_deterministic_collation_in_its_expression_is_derived() {
+    let atoll = Atoll::start();
+    let client = &mut connect(&atoll);
+    run(client, "CREATE TABLE t (id int PRIMARY KEY, s text)");
+    run(client, "INSERT INTO t SELECT g, nullif(g, 1) || 'I' FROM generate_series(1, 20) g");
+    run(client, "CREATE UNIQUE INDEX CONCURRENTLY ON t (lower(s COLLATE \"tr-x-icu\"))");
+    assert_eq!(atoll.metric(r#"database_writes_total{site="main",operation="update"}"#), 0.0);
+
+    // A writer computes the key that the site has derived for an earlier row.
+    assert_eq!(expect_sql_error(client, "INSERT INTO t VALUES (0, '7ı')").0, "23505");
+    run(client, "DELETE FROM t WHERE id = 8");
+    run(client, "INSERT INTO t VALUES (-1, '7i'), (-2, '8ı'), (-3, NULL)");
+    assert_eq!(verify_findings(client, "VERIFY TABLE t"), Vec::<String>::new());
+}
+
+#[test]
 fn expression_fails_for_a_row_that_moves_during_the_build() {
     const CREATE: &str = "CREATE INDEX CONCURRENTLY i ON t (id, (100 / (2 - p)), md5(repeat(id::text, 2000)))";
     let atoll = Atoll::start();
