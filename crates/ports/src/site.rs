@@ -65,7 +65,7 @@ pub use guarded::GuardedInsert;
 pub use index_steps::{IndexStep, IndexStepResult, IndexSteps};
 pub use lock_timeout::{LockTimeout, NO_LOCK_WAIT};
 pub use perform::perform_steps;
-pub use range_scan::{RangeScan, RangeSequence, SkipScan, SortOrder};
+pub use range_scan::{RangeEnd, RangeScan, RangeSequence, SkipScan, SortOrder};
 pub use row_change::RowChange;
 pub use row_stream::{RowChunk, RowStream, scan_rows_in_batches};
 pub use steps::{Step, StepAction, StepResult};

@@ -59,6 +59,18 @@ pub struct SkipScan {
     pub column: usize,
     /// Disjoint ranges of the further keys.
     pub suffixes: Vec<KeyRange>,
+    /// Present if the entry at this end of each of those ranges suffices. It is sent apart from the rest.
+    #[serde(skip)]
+    pub only_entry: Option<RangeEnd>,
+}
+
+/// An end of a range, in the order of its B-tree.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum RangeEnd {
+    /// The least entry.
+    First,
+    /// The greatest entry.
+    Last,
 }
 
 /// Ranges of one fragment, which are read in turn.

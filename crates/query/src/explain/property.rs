@@ -41,6 +41,7 @@ pub(crate) enum Property {
     Nodes,
     ShippedTo,
     Executor,
+    DistinctKey,
 }
 
 /// How the values of a property are shown.
@@ -93,6 +94,7 @@ impl Property {
             Property::Nodes => ("Nodes", Layout::Text),
             Property::ShippedTo => ("Shipped To", Layout::Text),
             Property::Executor => ("Executor", Layout::Text),
+            Property::DistinctKey => ("Distinct Key", Layout::Text),
         }
     }
 }

@@ -4,7 +4,9 @@
 
 use super::bounds::{Bound, ROW_ADDRESS, index_bounds};
 use super::implication::Prover;
+use super::leakproof::is_leakproof;
 use super::{Access, Disjunction, Expr, ExprKind, Index, IndexKey, IndexKind, IndexRead, Path, Scan, Searching};
+use crate::catalog::TypeId;
 use crate::types::Datum;
 
 /// The path that a scan takes with given conditions and parameters, and what it searches for.
@@ -30,7 +32,7 @@ impl<'a> BoundPath<'a> {
         let disjunction = disjunction.flatten();
         let mut bound = BoundPath { scan, bounds, position, disjunction, proved: Vec::new(), columns: Vec::new() };
         if let Some(Path { access: Access::Index(read), .. }) = bound.path() {
-            bound.proved = bound.proved_by(*read, conditions, parameters);
+            bound.proved = proved_by(scan, &bound.bounds, *read, conditions, parameters);
         }
         if let Some(Path { access: Access::Union(reads), .. }) = bound.path() {
             let proved = bound.disjunction.as_ref().filter(|disjunction| is_proved_by_union(scan, disjunction, reads));
@@ -45,6 +47,11 @@ impl<'a> BoundPath<'a> {
         self.scan.paths.get(self.position?)
     }
 
+    /// Returns true if the path omits duplicates. Only a run that has all bounds may take it.
+    pub fn is_distinct(&self) -> bool {
+        self.path().is_some_and(|path| matches!(path.access, Access::Distinct { .. }))
+    }
+
     /// Returns true if the entries of an index have all that the scan returns.
     pub fn is_index_only(&self) -> bool {
         let Some(path) = self.path().filter(|path| !path.reads_rows) else { return false };
@@ -54,17 +61,20 @@ impl<'a> BoundPath<'a> {
                 && !index.covered.is_empty()
                 && self.columns.iter().all(|column| index.covered.contains(column))
         };
-        matches!(path.access, Access::Index(_) | Access::Skip(_) | Access::Ranges(_) | Access::Union(_))
-            && path.reads().iter().all(covers)
+        matches!(
+            path.access,
+            Access::Index(_) | Access::Skip(_) | Access::Distinct { .. } | Access::Ranges(_) | Access::Union(_)
+        ) && path.reads().iter().all(covers)
     }
 
     /// Returns true if the path searches an index by a conjunct, or has an index whose predicate includes it.
     pub fn searches_by(&self, conjunct: &Expr) -> bool {
         let Some(path) = self.path() else { return false };
+        let skipped_keys = usize::from(self.is_distinct());
         let is_searched = |bound: &Bound<'_>| {
             let Some((column, search)) = bound.search() else { return false };
-            let mut keys =
-                path.reads().iter().flat_map(|read| searched_keys(&self.scan.table.indexes[read.index], *read));
+            let keys = path.reads().iter().flat_map(|read| searched_keys(&self.scan.table.indexes[read.index], *read));
+            let mut keys = keys.skip(skipped_keys);
             (path.access == Access::Address && column == ROW_ADDRESS) || keys.any(|key| key.serves(column, search))
         };
         self.is_proved(conjunct)
@@ -75,27 +85,6 @@ impl<'a> BoundPath<'a> {
     /// Returns true if a conjunct is among [`BoundPath::proved`].
     pub fn is_proved(&self, conjunct: &Expr) -> bool {
         self.proved.iter().any(|own| std::ptr::eq(*own, conjunct))
-    }
-
-    fn proved_by(&self, read: IndexRead, conditions: &[&'a Expr], parameters: &[Datum]) -> Vec<&'a Expr> {
-        let table = &self.scan.table;
-        let index = &table.indexes[read.index];
-        let is_exact = |column: usize| {
-            let mut keys = searched_keys(index, read).iter().enumerate();
-            keys.any(|(nth, key)| {
-                key.is_exact && column == if nth < read.equalities { key.column } else { key.sort_column }
-            })
-        };
-        let exact = self.bounds.iter().filter(|bound| bound.is_equivalent() && is_exact(bound.column));
-        let mut proved: Vec<&'a Expr> = exact.filter_map(|bound| bound.condition).collect();
-        let partial = index.member.and_then(|_| table.computed.indexes.iter().find(|own| own.member == index.member));
-        if let Some(predicate) = partial.and_then(|own| own.predicate.as_ref()) {
-            let prover = Prover { row: &self.scan.columns, parameters };
-            let parts = predicate.conjuncts();
-            let is_part = |conjunct: &&'a Expr| parts.iter().any(|part| prover.is_same(part, conjunct));
-            proved.extend(conditions.iter().copied().flat_map(Expr::conjuncts).filter(is_part));
-        }
-        proved
     }
 
     fn needed_columns(&self, conditions: &[&'a Expr]) -> Vec<usize> {
@@ -109,6 +98,72 @@ impl<'a> BoundPath<'a> {
         }
         columns
     }
+}
+
+/// Returns the conjuncts that hold for all rows within the exact ranges of a read.
+fn proved_by<'a>(
+    scan: &Scan,
+    bounds: &[Bound<'a>],
+    read: IndexRead,
+    conditions: &[&'a Expr],
+    parameters: &[Datum],
+) -> Vec<&'a Expr> {
+    let table = &scan.table;
+    let index = &table.indexes[read.index];
+    let is_exact = |column: usize| {
+        let mut keys = searched_keys(index, read).iter().enumerate();
+        keys.any(|(nth, key)| {
+            key.is_exact && column == if nth < read.equalities { key.column } else { key.sort_column }
+        })
+    };
+    let exact = bounds.iter().filter(|bound| bound.is_equivalent() && is_exact(bound.column));
+    let mut proved: Vec<&'a Expr> = exact.filter_map(|bound| bound.condition).collect();
+    let partial = index.member.and_then(|_| table.computed.indexes.iter().find(|own| own.member == index.member));
+    if let Some(predicate) = partial.and_then(|own| own.predicate.as_ref()) {
+        let prover = Prover { row: &scan.columns, parameters };
+        let parts = predicate.conjuncts();
+        let is_part = |conjunct: &&'a Expr| parts.iter().any(|part| prover.is_same(part, conjunct));
+        proved.extend(conditions.iter().copied().flat_map(Expr::conjuncts).filter(is_part));
+    }
+    proved
+}
+
+/// Returns true if the conditions accept either all rows in a range of a skip scan, or none. Otherwise they could
+/// reject the one row that stands for the others.
+fn accepts_whole_ranges<'a>(
+    scan: &Scan,
+    bounds: &[Bound<'a>],
+    read: IndexRead,
+    conditions: &[&'a Expr],
+    parameters: &[Datum],
+) -> bool {
+    let first_key = scan.table.indexes[read.index].keys[0].column;
+    let proved = proved_by(scan, bounds, read, conditions, parameters);
+    conditions.iter().copied().flat_map(Expr::conjuncts).all(|conjunct| {
+        proved.iter().any(|own| std::ptr::eq(*own, conjunct)) || is_determined_by(scan, first_key, conjunct)
+    })
+}
+
+/// Returns true if an expression that is not volatile has equal results for all rows that are equal in the column with
+/// this index.
+pub(crate) fn is_determined_by(scan: &Scan, column: usize, expr: &Expr) -> bool {
+    /// The types whose equal values are identical, unlike 1.0 and 1.00.
+    const PLAIN_TYPES: [TypeId; 11] = [
+        TypeId::BOOL,
+        TypeId::INT2,
+        TypeId::INT4,
+        TypeId::INT8,
+        TypeId::TEXT,
+        TypeId::VARCHAR,
+        TypeId::UUID,
+        TypeId::ENUM,
+        TypeId::DATE,
+        TypeId::TIMESTAMP,
+        TypeId::TIMESTAMPTZ,
+    ];
+    let only_compares = || is_leakproof(expr) && !expr.has_subquery();
+    !expr.reads(|own| own != scan.columns[column])
+        && (PLAIN_TYPES.contains(&scan.table.columns[column].ty.id) || only_compares())
 }
 
 /// Returns true if each alternative of an OR consists of equalities that its read searches exactly.
@@ -134,6 +189,9 @@ fn first_path<'a>(
     parameters: &[Datum],
 ) -> Option<(usize, Option<Disjunction<'a>>)> {
     scan.paths.iter().enumerate().find_map(|(position, path)| {
+        if let Access::Distinct { read, .. } = path.access {
+            return accepts_whole_ranges(scan, bounds, read, conditions, parameters).then_some((position, None));
+        }
         if !matches!(path.access, Access::Ranges(_) | Access::Union(_)) {
             return path.applies(&scan.table, bounds, &[]).then_some((position, None));
         }

@@ -41,6 +41,7 @@ mod visit;
 mod window_limits;
 
 pub use bound_path::BoundPath;
+pub(crate) use bound_path::is_determined_by;
 pub use bounds::{
     Bound, BoundKind, ROW_ADDRESS, Reach, addressed_row, bounds, filtered_scan, index_bounds, indexed_value,
     like_prefix, lookup_key, original_bound, scans, searched_value,

@@ -3,8 +3,8 @@
 //! A path names indexes and says how many of their keys to search. The values come from the scan's conditions, which
 //! stay in the plan. A run that lacks the bounds for a path takes the scan's next one.
 //!
-//! Invariant: any path finds all rows within the bounds of a run, so a path only changes the time. The exception is
-//! a [graph](super::Graph), of whose rows a sort reads only the first.
+//! Invariant: any path finds all rows within the bounds of a run, so a path only changes the time. The exceptions are
+//! a [graph](super::Graph), of whose rows a sort reads only the first, and [`Access::Distinct`].
 
 use super::{Index, IndexKey, IndexKind, Order, Search, Table};
 
@@ -31,6 +31,17 @@ pub enum Access {
     Index(IndexRead),
     /// One B-tree, once for each value of its first key. That key has no bound, but counts as an equality.
     Skip(IndexRead),
+    /// Like [`Access::Skip`], but one row of each range suffices, because an operator above drops the others as
+    /// duplicates. The rows are in no order.
+    Distinct {
+        /// The B-tree and its searched keys.
+        read: IndexRead,
+        /// True if that row is the last of its range, and not the first.
+        is_backward: bool,
+        /// True if the entries with NULL in the next key form a range of their own, because the sort above places them
+        /// at the other end than the B-tree does.
+        separates_nulls: bool,
+    },
     /// The same B-tree for each alternative of a [disjunction](super::Disjunction). The ranges are read in key order.
     Ranges(Vec<IndexRead>),
     /// Any index for each alternative of a disjunction.
@@ -84,7 +95,7 @@ impl Path {
     pub fn reads(&self) -> &[IndexRead] {
         match &self.access {
             Access::Table | Access::Address => &[],
-            Access::Index(read) | Access::Skip(read) => std::slice::from_ref(read),
+            Access::Index(read) | Access::Skip(read) | Access::Distinct { read, .. } => std::slice::from_ref(read),
             Access::Ranges(reads) | Access::Union(reads) | Access::Intersection(reads) => reads,
         }
     }
@@ -108,7 +119,7 @@ impl Path {
     pub fn applies<B: Searching>(&self, table: &Table, common: &[B], alternatives: &[Vec<B>]) -> bool {
         let applies = |read: &IndexRead, own: &[B]| read.applies(&table.indexes[read.index], [common, own]);
         match &self.access {
-            Access::Table | Access::Address | Access::Skip(_) => true,
+            Access::Table | Access::Address | Access::Skip(_) | Access::Distinct { .. } => true,
             Access::Index(read) => applies(read, &[]),
             Access::Intersection(reads) => reads.iter().all(|read| applies(read, &[])),
             Access::Ranges(reads) | Access::Union(reads) => {

@@ -56,6 +56,7 @@ pub(super) async fn open<'a>(m: &mut Machine<'a>, scan: &'a Scan, hints: Hints<'
     restrictions.extend(keys);
     let requests = Requests { key, scan, path, order, expected_rows };
     let mut request = requests.request(m, restrictions);
+    request.may_omit_duplicates &= has_all_bounds;
     if number == 1 && generated::applies(scan, &request) {
         Box::pin(generated::narrow(m, scan, &hints.conditions, &mut request)).await?;
     }
@@ -110,10 +111,13 @@ impl<'a> Requests<'a> {
             order: self.order.clone(),
             expected_rows: self.expected_rows,
             first_rows: None,
+            may_omit_duplicates: self.path.is_distinct(),
         }
     }
 
     fn run(&self, request: ScanRequest<'a>, number: u64) -> rescan::Run<'_, 'a> {
+        // The rows of this request can also serve runs with other bounds.
+        let request = ScanRequest { may_omit_duplicates: false, ..request };
         rescan::Run { key: self.key, scan: self.scan, path: &self.path, request, number }
     }
 

@@ -45,11 +45,16 @@ pub(super) fn as_written(p: &mut Planner<'_>, relation: &Relation, goal: &Goal) 
         }
         Relation::Project(input, columns) => Relation::Project(plan(p, input, goal), columns.clone()),
         Relation::Join(_) => return joins::plan_join(p, relation, Vec::new(), goal),
-        Relation::Aggregate(input, aggregate) => return aggregated(p, input, aggregate, goal),
+        Relation::Aggregate(input, aggregate) => {
+            let planned = aggregated(p, input, aggregate, goal);
+            return skipping_duplicates(p, relation, planned, goal);
+        }
         Relation::Window(input, window) => Relation::Window(plan(p, input, &all), window.clone()),
         Relation::Distinct(input, columns) => {
-            let goal = below_distinct(p, input, columns, goal);
-            Relation::Distinct(plan(p, input, &goal), columns.clone())
+            let below = below_distinct(p, input, columns, goal);
+            let distinct = Relation::Distinct(plan(p, input, &below), columns.clone());
+            let planned = finish(p, distinct, goal);
+            return skipping_duplicates(p, relation, planned, goal);
         }
         Relation::Sort(input, keys) => return sort(p, input, keys, goal),
         Relation::Limit(input, limit) => {
@@ -168,6 +173,30 @@ fn sorted_groups(
     *planned.estimate_mut() =
         Estimate { sorted_keys: read.sorted_keys, ..Estimate::new(groups, Cost { startup, total }) };
     Some(planned)
+}
+
+/// Returns the plan of an operator, or else a cheaper one whose scan omits the duplicates that the operator would drop.
+fn skipping_duplicates(p: &mut Planner<'_>, operator: &Relation, planned: Subplan, goal: &Goal) -> Subplan {
+    // A repeated scan may be served from a copy of the rows, which must have all of them.
+    if p.executor != Executor::Row || goal.runs > 1.0 || p.is_hurried() {
+        return planned;
+    }
+    let Some(scan) = paths::choose_distinct(p, operator) else { return planned };
+    let mut skipping = with_scan(p, operator.clone(), &scan, &Goal::all(goal.runs));
+    skipping.estimate_mut().rows = planned.estimate().rows;
+    if p.cost_for(goal, skipping.estimate()) < p.cost_for(goal, planned.estimate()) { skipping } else { planned }
+}
+
+/// Plans a chain of operators as it is written, given the plan of the scan at its end.
+fn with_scan(p: &mut Planner<'_>, mut operator: Relation, scan: &Subplan, goal: &Goal) -> Subplan {
+    if matches!(operator, Relation::Scan(_)) {
+        return scan.clone();
+    }
+    operator.for_each_subplan_mut(&mut |input| {
+        let bound = std::mem::take(input).into_relation();
+        *input = stack::grow(|| with_scan(p, bound, scan, goal));
+    });
+    finish(p, operator, goal)
 }
 
 /// Passes on the order, and the number of rows among which DISTINCT finds the wanted ones.

@@ -139,6 +139,18 @@ fn a_window_reads_only_the_rows_that_its_first_results_need() -> Result<()> {
 }
 
 #[test]
+fn an_index_skips_duplicates_if_its_first_key_has_few_values() -> Result<()> {
+    let cases = [
+        ("SELECT DISTINCT status FROM orders", "orders_status"),
+        ("SELECT status FROM orders WHERE status <> 'open' GROUP BY status", "orders_status"),
+        ("SELECT DISTINCT placed FROM orders", "batches"),
+        ("SELECT DISTINCT status FROM orders WHERE note IS NULL", "batches"),
+        ("SELECT status, count(*) FROM orders GROUP BY status", "batches"),
+    ];
+    check(Setting::default(), &cases)
+}
+
+#[test]
 fn only_narrow_reads_fetch_rows_from_other_nodes() -> Result<()> {
     let filter = "SELECT id FROM customers WHERE region + id = 7";
     let lookup = ("SELECT note FROM orders WHERE customer = 7", "orders_customer");

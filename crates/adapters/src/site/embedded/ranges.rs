@@ -2,7 +2,7 @@
 
 use super::segments::scan_plan;
 use atoll_model::{ColumnMask, Result, Row, Value};
-use atoll_ports::site::{KeyRange, RangeScan, RowChunk, ScanRequest, SkipScan};
+use atoll_ports::site::{KeyRange, RangeEnd, RangeScan, RowChunk, ScanRequest, SkipScan};
 use atoll_storage::View;
 use atoll_storage::rows::{DecodedRows, TableCodec};
 use std::ops::Bound;
@@ -30,6 +30,10 @@ pub(super) struct SequenceScan {
     position: Option<Value>,
     current: Option<DecodedRows>,
     rest: std::vec::IntoIter<KeyRange>,
+    /// See [`SkipScan::only_entry`]. It applies to the ranges in `rest`.
+    only_entry: Option<RangeEnd>,
+    /// The entries in which a skip scan has not looked for values. All of them are read, after `rest`.
+    unsearched: Option<KeyRange>,
     /// True until one pass over all ranges has been tried.
     tries_one_pass: bool,
     has_ended: bool,
@@ -50,12 +54,14 @@ impl SequenceScan {
             needed,
             current: None,
             rest: sequence.ranges.into_iter(),
+            only_entry: None,
+            unsearched: None,
             has_ended: false,
         }
     }
 
     fn is_finished(&self) -> bool {
-        self.current.is_none() && self.rest.as_slice().is_empty()
+        self.current.is_none() && self.rest.as_slice().is_empty() && self.unsearched.is_none()
     }
 
     /// Takes the scan of the current range, or starts that of the next.
@@ -64,21 +70,38 @@ impl SequenceScan {
             return Ok(self.current.take());
         }
         if let Some(skip_scan) = self.scan.skip_scan.take() {
-            self.rest = self.find_ranges(&skip_scan)?.into_iter();
+            let (ranges, unsearched) = self.find_ranges(&skip_scan)?;
+            self.rest = ranges.into_iter();
+            self.only_entry = skip_scan.only_entry;
+            self.unsearched = unsearched;
         }
         if std::mem::take(&mut self.tries_one_pass)
             && let Some(rows) = self.start_one_pass()?
         {
             return Ok(Some(rows));
         }
-        let Some(range) = self.rest.next() else { return Ok(None) };
-        let mut rows = self.codec.scan_rows(&self.view, self.fragment, &scan_plan(self.scan.request(range)))?;
+        let Some(request) = self.take_request() else { return Ok(None) };
+        let mut rows = self.codec.scan_rows(&self.view, self.fragment, &scan_plan(request))?;
         rows.set_needed(self.needed);
         Ok(Some(rows))
     }
 
-    /// Seeks each value of the first key, and returns the ranges of a skip scan for those values.
-    fn find_ranges(&self, skip_scan: &SkipScan) -> Result<Vec<KeyRange>> {
+    /// Takes the next range, and returns the request that reads it.
+    fn take_request(&mut self) -> Option<ScanRequest> {
+        let Some(range) = self.rest.next() else {
+            let range = self.unsearched.take()?;
+            return Some(self.scan.request(range));
+        };
+        let request = self.scan.request(range);
+        Some(match self.only_entry {
+            Some(end) => ScanRequest { reverse: end == RangeEnd::Last, limit: Some(1), ..request },
+            None => request,
+        })
+    }
+
+    /// Seeks each value of the first key, and returns the ranges of a skip scan for those values. If there are too
+    /// many, also returns the range of the remaining entries.
+    fn find_ranges(&self, skip_scan: &SkipScan) -> Result<(Vec<KeyRange>, Option<KeyRange>)> {
         let mut ranges = Vec::new();
         let mut rest = KeyRange::ALL;
         while ranges.len() < MAX_SKIP_SCAN_RANGES {
@@ -91,12 +114,11 @@ impl SequenceScan {
                 batch_size: 1,
             });
             let batches = self.codec.scan_rows(&self.view, self.fragment, &plan)?.collect::<Result<Vec<Vec<Row>>>>()?;
-            let Some(prefix) = batches.into_iter().flatten().next() else { return Ok(ranges) };
+            let Some(prefix) = batches.into_iter().flatten().next() else { return Ok((ranges, None)) };
             ranges.extend(skip_scan.suffixes.iter().map(|suffix| suffix.with_prefix(&prefix)));
             rest = KeyRange { lower: Bound::Excluded(prefix), upper: Bound::Unbounded };
         }
-        ranges.push(rest);
-        Ok(ranges)
+        Ok((ranges, Some(rest)))
     }
 
     /// Starts one scan that replaces those of all ranges.

@@ -18,8 +18,8 @@ use atoll_ports::calls::{CallCommit, ShippedCall};
 use atoll_ports::group::{Blob, LogRequest, MemberId, PhysicalRequest, ResolveRequest, VoteRequest};
 use atoll_ports::query::{SiteExpr, SiteQuery};
 use atoll_ports::site::{
-    BranchOptions, CommitTiming, GuardedInsert, IndexStep, KeyRange, LockMode, LockWait, PreparedName, RangeScan,
-    RowChange, ScanRequest, SkipScan, StepAction,
+    BranchOptions, CommitTiming, GuardedInsert, IndexStep, KeyRange, LockMode, LockWait, PreparedName, RangeEnd,
+    RangeScan, RowChange, ScanRequest, SkipScan, StepAction,
 };
 use atoll_ports::statistics::SampleEffort;
 use atoll_ports::work::WorkCounts;
@@ -28,7 +28,7 @@ use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 
 /// The current protocol version. That of release 0.5.0 is 12.
-pub(super) const VERSION: u16 = 13;
+pub(super) const VERSION: u16 = 14;
 
 /// The first version with [`SiteRequest::BeginPurge`].
 pub(super) const PURGE_TICKET_VERSION: u16 = 13;
@@ -47,6 +47,9 @@ pub(super) const FIRST_ROWS_VERSION: u16 = 13;
 
 /// The first version with [`Request::SkipScan`].
 pub(super) const SKIP_SCAN_VERSION: u16 = 13;
+
+/// The first version with [`Request::DistinctScan`].
+pub(super) const DISTINCT_SCAN_VERSION: u16 = 14;
 
 /// The version in every [`SenderHeader`].
 pub(super) const MIN_VERSION: u16 = 2;
@@ -212,6 +215,8 @@ pub(super) enum Request<'a> {
     ScanFirstRows(ReplicaRef, Box<RangeScan>, usize),
     /// Like [`Request::ScanRanges`], with [`RangeScan::skip_scan`].
     SkipScan(ReplicaRef, Box<RangeScan>, SkipScan),
+    /// Like [`Request::SkipScan`], with [`SkipScan::only_entry`].
+    DistinctScan(ReplicaRef, Box<RangeScan>, SkipScan, RangeEnd),
 }
 
 impl Request<'_> {

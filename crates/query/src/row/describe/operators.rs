@@ -12,9 +12,9 @@ use crate::explain::{
 use crate::node_address::address;
 use crate::row::reads::observer::PartSummary;
 use atoll_sql::algebra::{
-    self, Action, Aggregate, ColumnId, CommonTable, CommonTableId, Estimate, Expr, ExprKind, FunctionCall, IndexKind,
-    Join, JoinKind, Modify, Recursion, Relation, Scan, SetOperation, SetOperator, SortKey, Subplan, Subquery, Table,
-    TableFunction,
+    self, Access, Action, Aggregate, ColumnId, CommonTable, CommonTableId, Estimate, Expr, ExprKind, FunctionCall,
+    IndexKind, Join, JoinKind, Modify, Recursion, Relation, Scan, SetOperation, SetOperator, SortKey, Subplan,
+    Subquery, Table, TableFunction,
 };
 use atoll_sql::stack;
 use std::cell::RefCell;
@@ -304,7 +304,13 @@ impl<'a> Describer<'a> {
             node.kind = if access.is_index_only { Kind::IndexOnlyScan } else { Kind::IndexScan { is_secondary } };
             let names: BTreeSet<String> = indexes.iter().map(|index| index.name.as_str().to_owned()).collect();
             node.extend(Property::IndexName, names.into_iter().filter(|name| !name.is_empty()));
-            node.set(Property::ScanDirection, if path.order.is_backward() { "Backward" } else { "Forward" });
+            let is_backward =
+                path.order.is_backward() || matches!(path.access, Access::Distinct { is_backward: true, .. });
+            node.set(Property::ScanDirection, if is_backward { "Backward" } else { "Forward" });
+            if let Access::Distinct { read, .. } = path.access {
+                let column = scan.columns[scan.table.indexes[read.index].keys[0].column];
+                node.set(Property::DistinctKey, without_alias(self.name(column), Some(alias)));
+            }
         }
         let searches = [(Property::IndexCond, &access.index_conditions), (Property::HashCond, &access.hash_conditions)];
         for (property, conditions) in searches {

@@ -399,7 +399,13 @@ impl Backend for TransactionBackend<'_> {
                 .nesting
                 .hidden_writes(self.scanning_frame().map(|frame| &**frame as &dyn WaitingStatement), &table.table)?
         {
-            let request = ScanRequest { identifies_rows: true, order: Vec::new(), first_rows: None, ..request };
+            let request = ScanRequest {
+                identifies_rows: true,
+                order: Vec::new(),
+                first_rows: None,
+                may_omit_duplicates: false,
+                ..request
+            };
             let scan = TableScan::start(cx, table, &request, Reading::Lazy);
             let rows = originals.restore(scan, &cx.txn, table, &request)?;
             return Ok(self.registered(block_range::checked(rows, plan, cx, table, &request.restrictions), false));

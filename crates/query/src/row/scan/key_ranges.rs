@@ -246,6 +246,16 @@ fn extended(prefix: &[Value], value: &Value) -> Vec<Value> {
     [prefix, std::slice::from_ref(value)].concat()
 }
 
+/// Divides the range of a whole prefix into the entries that have a value in the next key, and those that have NULL.
+pub(super) fn split_at_null(range: &KeyRange) -> [KeyRange; 2] {
+    let prefix = match &range.lower {
+        Bound::Included(prefix) => prefix.as_slice(),
+        _ => &[],
+    };
+    let values = KeyRange { lower: Bound::Unbounded, upper: Bound::Excluded(vec![Value::Null]) };
+    [values.with_prefix(prefix), KeyRange::prefix(extended(prefix, &Value::Null))]
+}
+
 /// Returns true if `next` has the entries of one integer, and `earlier` ends with those of the integer before it.
 pub(super) fn are_adjacent(earlier: &KeyRange, next: &KeyRange) -> bool {
     let (Bound::Included(end), Bound::Included(start)) = (&earlier.upper, &next.lower) else { return false };

@@ -6,7 +6,7 @@
 //! turn, merged into an order, or as a union.
 //!
 //! Invariant: a scan returns every row that satisfies the request's restrictions, unless the request asks only for
-//! first rows, and no row twice.
+//! first rows or lets it omit duplicates, and no row twice.
 
 mod distant;
 mod key_ranges;

@@ -11,7 +11,7 @@ use super::searches::Search;
 use crate::row::reads::row_source::ScanContext;
 use crate::row::tables::stored_table::StoredTable;
 use atoll_model::{ColumnId, Domain, Fragmentation, IndexId, Table, Value};
-use atoll_ports::site::{KeyRange, SkipScan};
+use atoll_ports::site::{KeyRange, RangeEnd, SkipScan};
 use atoll_sql::algebra::{Access, Index, IndexKind, IndexRead, Order, Path, ScanOrder};
 use atoll_sql::eval::{Restriction, ScanRequest, TableSize};
 use std::collections::VecDeque;
@@ -99,7 +99,8 @@ fn has_no_rows(request: &ScanRequest<'_>) -> bool {
 fn btree_ranges(restrictions: &Restrictions<'_>, index: &Index, read: IndexRead, skipped: usize) -> Option<Ranges> {
     let prefix = Vec::from_iter(index.member.map(|_| Value::Bool(true)));
     let ranges = restrictions.ranges(prefix, &index.keys[skipped..], read.equalities - skipped, read.has_range);
-    (ranges.is_bounded || !read.is_bounded()).then_some(ranges)
+    let needs_bounds = read.equalities > skipped || read.has_range;
+    (ranges.is_bounded || !needs_bounds).then_some(ranges)
 }
 
 /// Returns the order of a path, if it is requested and its constants have a single value.
@@ -242,16 +243,16 @@ impl<'r> Router<'_, 'r> {
                 let may_join = route.order.is_none() && route.range_limit.is_none();
                 route.ranges = self.place_read(*read, ranges, &self.fragments, may_join);
             }
-            Access::Skip(read) => {
-                let column = self.stored.position(self.index(*read).keys[0].column);
-                let suffixes = self.ranges(*read, &[], 1)?.list;
-                if suffixes.len() > MAX_RANGES {
-                    return None;
+            Access::Skip(read) => return self.skipping(route, *read, self.ranges(*read, &[], 1)?.list, None),
+            Access::Distinct { .. } if !self.request.may_omit_duplicates => return None,
+            Access::Distinct { read, is_backward, separates_nulls } => {
+                // In an inexact range, a filter could reject the only row that is read.
+                let mut suffixes = self.ranges(*read, &[], 1).filter(|ranges| ranges.is_exact)?.list;
+                if *separates_nulls && self.stored.is_nullable(self.index(*read).keys[read.equalities].column) {
+                    suffixes = suffixes.iter().flat_map(key_ranges::split_at_null).collect();
                 }
-                if !suffixes.is_empty() {
-                    route.ranges = self.place(self.id(*read), vec![KeyRange::ALL], &[], &self.fragments);
-                    route.skip_scan = Some(Box::new(SkipScan { column, suffixes }));
-                }
+                let end = if *is_backward { RangeEnd::Last } else { RangeEnd::First };
+                return self.skipping(route, *read, suffixes, Some(end));
             }
             Access::Ranges(reads) => {
                 let mut all = Vec::new();
@@ -283,6 +284,25 @@ impl<'r> Router<'_, 'r> {
                 let search = indexes.collect::<Option<Search>>()?;
                 route.search = Some(Box::new((search, self.fragments.clone())));
             }
+        }
+        Some(route)
+    }
+
+    /// Completes the route of a skip scan, unless it has too many ranges for each value of the first key.
+    fn skipping(
+        &self,
+        mut route: Route<'r>,
+        read: IndexRead,
+        suffixes: Vec<KeyRange>,
+        only_entry: Option<RangeEnd>,
+    ) -> Option<Route<'r>> {
+        if suffixes.len() > MAX_RANGES {
+            return None;
+        }
+        if !suffixes.is_empty() {
+            let column = self.stored.position(self.index(read).keys[0].column);
+            route.ranges = self.place(self.id(read), vec![KeyRange::ALL], &[], &self.fragments);
+            route.skip_scan = Some(Box::new(SkipScan { column, suffixes, only_entry }));
         }
         Some(route)
     }

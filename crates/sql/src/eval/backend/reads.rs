@@ -83,6 +83,9 @@ pub struct ScanRequest<'r> {
     pub expected_rows: Option<usize>,
     /// The rows that suffice, if the request serves many runs that each stop early.
     pub first_rows: Option<FirstRows<'r>>,
+    /// True if the scan may take a [distinct](crate::algebra::Access::Distinct) path whose ranges are exact.
+    /// It must be false if restrictions are removed from the request, or rows from the result.
+    pub may_omit_duplicates: bool,
 }
 
 /// Lets a scan omit a row if it returns `count` others that have the same values in `columns`, and that do not follow

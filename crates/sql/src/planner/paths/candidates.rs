@@ -1,10 +1,11 @@
 //! Lists the paths by which a scan could find its rows, with their costs.
 
+use super::distinct::Groups;
 use super::order::WantedOrder;
 use super::reads::{Reader, Reading};
 use crate::algebra::{
-    Access, BoundKind, Cost, Disjunction, Estimate, Expr, Index, IndexKey, IndexKind, Nearness, Order, Path,
-    ROW_ADDRESS, ScanOrder, Search, VectorNearness,
+    Access, BoundKind, BoundPath, Cost, Disjunction, Estimate, Expr, Index, IndexKey, IndexKind, Nearness, Order, Path,
+    ROW_ADDRESS, Scan, ScanOrder, Search, VectorNearness,
 };
 use crate::planner::context::{Goal, Location};
 use crate::planner::cost;
@@ -18,6 +19,8 @@ const MIN_INTERSECTED_ROWS: f64 = 100.0;
 const MAX_INTERSECTED_ROWS: f64 = 100_000.0;
 /// The number of values in a first key beyond which it is not skipped.
 const MAX_SKIPPED_VALUES: f64 = 512.0;
+/// The number of ranges in a fragment beyond which duplicates are not skipped. A site stops skipping at twice as many.
+const MAX_DISTINCT_RANGES: f64 = 2048.0;
 /// The share of a small table up to which an open range is read by index. Without a sample, a larger one is assumed.
 const MAX_SELECTIVE_SHARE: f64 = 0.25;
 /// The greatest number of runs that are assumed to share their requests.
@@ -226,19 +229,48 @@ impl<'c> Candidates<'c> {
     fn skipping(&self, position: usize) -> Option<Candidate> {
         let reader = self.reader;
         let index = &self.indexes[position];
-        let is_bytewise = index.keys.iter().all(|key| key.column == key.sort_column);
-        let second = index.keys.get(1).filter(|_| is_bytewise)?;
-        let is_bounded = reader.bounds.iter().any(|bound| second.serves(bound.column, bound.kind.search()));
-        if !is_bounded || reader.is_small() || !reader.p.inputs.placements.supports_skip_scan(&reader.scan.table) {
+        let second = index.keys.get(1)?;
+        if !reader.bounds.iter().any(|bound| second.serves(bound.column, bound.kind.search())) {
             return None;
         }
-        let first = index.leading_column()?;
-        let column = Expr::column(reader.scan.columns[first], reader.scan.table.columns[first].ty.clone());
-        let values = Some(reader.p.estimator.distinct(&column)).filter(|values| *values <= MAX_SKIPPED_VALUES)?;
+        let values = self.skipped_values(index).filter(|values| *values <= MAX_SKIPPED_VALUES)?;
         let reading = reader.reading(position, &[], Some(values))?;
         let mut candidate = self.combine(Access::Skip(reading.read), &[reading]);
         candidate.fixed_cost = candidate.fixed_cost + Cost::before_rows(values * reader.fragments * 2.0 * cost::SEEK);
         Some(candidate)
+    }
+
+    /// Returns the path that reads only the rows that can be the first of their groups, if the index at a position
+    /// starts with the column that forms those.
+    pub fn distinct(&self, position: usize, groups: &Groups<'_>) -> Option<Candidate> {
+        let reader = self.reader;
+        let index = &self.indexes[position];
+        if !groups.are_formed_by(index.leading_column()?) || !index.keys[0].is_exact {
+            return None;
+        }
+        let reading = reader.reading(position, &[], Some(self.skipped_values(index)?))?;
+        let access = groups.access(reading.read)?;
+        let separates_nulls = matches!(access, Access::Distinct { separates_nulls: true, .. });
+        let ranges = if separates_nulls { 2.0 * reading.ranges } else { reading.ranges };
+        let share = reading.share.min(ranges / reader.table_rows);
+        let mut candidate = self.combine(access, &[Reading { share, ranges, ..reading }]);
+        candidate.fixed_cost = candidate.fixed_cost + Cost::before_rows(reading.ranges * 2.0 * cost::SEEK);
+        // Each run tests the conditions in the same way, with its own parameters.
+        let scan = Scan { paths: vec![candidate.path.clone()], ..reader.scan.clone() };
+        let is_taken = BoundPath::new(&scan, &groups.conditions, reader.p.inputs.parameters).is_distinct();
+        (is_taken && ranges <= MAX_DISTINCT_RANGES * reader.fragments).then_some(candidate)
+    }
+
+    /// Returns the number of values in the first key of an index, if a scan can skip from each to the next.
+    fn skipped_values(&self, index: &Index) -> Option<f64> {
+        let reader = self.reader;
+        let is_bytewise = index.keys.iter().all(|key| key.column == key.sort_column);
+        if !is_bytewise || reader.is_small() || !reader.p.inputs.placements.supports_skip_scan(&reader.scan.table) {
+            return None;
+        }
+        let first = index.leading_column()?;
+        let column = Expr::column(reader.scan.columns[first], reader.scan.table.columns[first].ty.clone());
+        Some(reader.p.estimator.distinct(&column))
     }
 
     /// Adds the paths that read each alternative of a disjunction, and removes the `readings` that they supersede.

@@ -2,13 +2,15 @@
 //!
 //! `reads` finds what each index can do with the bounds of a scan, and `order` the order that it then delivers.
 //! `candidates` combines these into paths and estimates their costs. `extremes` turns `min` and `max` into ordered
-//! scans. `part` chooses the index for the batch executor. `columns` and `proofs` analyze a whole statement for its scans.
+//! scans, and `distinct` lets a scan omit duplicates. `part` chooses the index for the batch executor. `columns` and
+//! `proofs` analyze a whole statement for its scans.
 //!
 //! Invariant: a small table is read through a narrow path if it has one. Its size may be outdated, and a serializable
 //! transaction conflicts with every change to what it has read.
 
 mod candidates;
 mod columns;
+mod distinct;
 pub(super) mod extremes;
 mod order;
 mod part;
@@ -22,6 +24,7 @@ use super::context::{Goal, Planner};
 use super::cost::SMALL_ROWS;
 use crate::algebra::{self, Access, Bound, BoundKind, Estimate, Executor, Relation, Scan, Subplan};
 use candidates::{Candidate, Candidates};
+use distinct::Groups;
 use reads::Reader;
 
 /// Plans a scan. Its rows are those that it reads, before the conditions that its path does not apply.
@@ -38,6 +41,28 @@ pub(super) fn choose(p: &Planner<'_>, scan: &Scan, goal: &Goal) -> Subplan {
     let paths = std::iter::once(best).chain(fallback).map(|candidate| candidate.path).collect();
     let part_index = if p.executor == Executor::Batch { part::index(p, scan, goal) } else { None };
     Subplan::new(Relation::Scan(Box::new(Scan { paths, part_index, ..scan.clone() })), estimate)
+}
+
+/// Plans the only scan below an operator that drops duplicates, if an index lets it skip them.
+pub(super) fn choose_distinct(p: &Planner<'_>, operator: &Relation) -> Option<Subplan> {
+    let groups = Groups::of(p, operator).filter(|_| p.inputs.switches.indexscan)?;
+    let scan = groups.scan;
+    let conditions = groups.conditions.iter().flat_map(|condition| condition.conjuncts()).cloned().collect();
+    let goal = Goal { conditions, ..Goal::all(1.0) };
+    let mut bounds = algebra::index_bounds(scan, &goal.conjuncts(), p.inputs.parameters);
+    bounds.retain(|bound| narrows(p, scan, bound));
+    let reader = Reader::new(p, scan, &bounds);
+    let candidates = Candidates::new(&reader, &goal);
+    let total_cost = |candidate: &Candidate| candidate.estimate(reader.table_rows).cost.total;
+    let possible = (0..scan.table.indexes.len()).filter_map(|position| candidates.distinct(position, &groups));
+    let best = possible.min_by(|a, b| total_cost(a).total_cmp(&total_cost(b)))?;
+    // The ordinary paths remain for a run that needs all rows.
+    let mut planned = choose(p, scan, &goal);
+    *planned.estimate_mut() = best.estimate(reader.table_rows);
+    if let Relation::Scan(own) = &mut *planned {
+        own.paths.insert(0, best.path);
+    }
+    Some(planned)
 }
 
 /// Returns false for a bound that admits every row.

@@ -135,6 +135,7 @@ pub(super) async fn handle_branch_request(
         | Request::ScanRanges(..)
         | Request::ScanFirstRows(..)
         | Request::SkipScan(..)
+        | Request::DistinctScan(..)
         | Request::Query(_)
         | Request::ShareViews(..)
         | Request::Call(_)

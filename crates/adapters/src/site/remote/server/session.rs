@@ -216,6 +216,7 @@ impl StreamSession {
                     | Request::ScanRanges(..)
                     | Request::ScanFirstRows(..)
                     | Request::SkipScan(..)
+                    | Request::DistinctScan(..)
                     | Request::Query(_),
                 ) => {
                     return scan::write_error(*number, &error, &mut self.out);
@@ -309,6 +310,11 @@ impl StreamSession {
                 self.scan_ranges(number, replica_ref, *request).await?;
             }
             Command::Request(number, Request::SkipScan(replica_ref, mut request, skip_scan)) => {
+                request.skip_scan = Some(skip_scan);
+                self.scan_ranges(number, replica_ref, *request).await?;
+            }
+            Command::Request(number, Request::DistinctScan(replica_ref, mut request, mut skip_scan, end)) => {
+                skip_scan.only_entry = Some(end);
                 request.skip_scan = Some(skip_scan);
                 self.scan_ranges(number, replica_ref, *request).await?;
             }

@@ -242,6 +242,8 @@ fn skip_scans_take_one_request_for_each_node() -> TestResult {
         ANALYZE events";
     const BY_INDEX: &str = "SELECT id FROM events WHERE at IN (37, 38) ORDER BY id";
     const BY_KEY: &str = "SELECT at FROM events WHERE id BETWEEN 37 AND 38 ORDER BY at";
+    const LATEST: &str =
+        "SELECT min(at), max(at) FROM (SELECT DISTINCT ON (kind) at FROM events ORDER BY kind, at DESC) e";
     let cluster = Cluster::start(3);
     cluster.wait_for_default_groups()?;
     for (schema, layout) in [("plain", ""), ("sharded", "WITH (fragments = 6)")] {
@@ -252,8 +254,8 @@ fn skip_scans_take_one_request_for_each_node() -> TestResult {
             let client = &mut connect(cluster.node(node));
             run(client, &format!("SET search_path = {schema}; SET atoll.executor = rows"));
             run(client, "SET atoll.local_reads = off; SET atoll.relay = off");
-            for sql in [BY_INDEX, BY_KEY] {
-                assert_eq!(settled(client, sql), ["37", "38"], "{sql}");
+            for (sql, expected) in [(BY_INDEX, "37 38"), (BY_KEY, "37 38"), (LATEST, "11982,12000")] {
+                assert_eq!(settled(client, sql).join(" "), expected, "{sql}");
                 await_work(&cluster, client, sql, |work| work.requests <= 3 && work.rows_read <= 1000)?;
             }
 

@@ -2,6 +2,7 @@
 
 mod colocated_joins;
 mod deleted_rows;
+mod distinct_scans;
 mod explain;
 mod inverted_indexes;
 mod large_results;
