@@ -9,8 +9,8 @@ use super::definitions::{NumberedDefinition, is_unknown_definition};
 use super::locked_rows::{LockedRowCache, MAX_CACHED_ROWS};
 use super::scan::Scan;
 use super::wire::{
-    BranchStatus, Command, DISTINCT_SCAN_VERSION, Definition, FIRST_ROWS_VERSION, Outcome, RELEASE_VERSION, ReplicaRef,
-    Request, SKIP_SCAN_VERSION,
+    BranchStatus, Command, Definition, FIRST_ROWS_VERSION, Outcome, RELEASE_VERSION, ReplicaRef, Request,
+    SKIP_SCAN_VERSION,
 };
 use crate::site::build_time::BuildTime;
 use crate::site::clock::Clock;
@@ -488,7 +488,7 @@ impl EmbeddedReads for RemoteBranch {
         let replica_ref = table.replica_ref(replica, &self.node.peer);
         let version = self.node.peer.protocol_version();
         let request = if let Some(skip_scan) = scan.skip_scan.take().filter(|_| version >= SKIP_SCAN_VERSION) {
-            match skip_scan.only_entry.filter(|_| version >= DISTINCT_SCAN_VERSION) {
+            match skip_scan.only_entry {
                 Some(end) => Request::DistinctScan(replica_ref, Box::new(scan), skip_scan, end),
                 None => Request::SkipScan(replica_ref, Box::new(scan), skip_scan),
             }

@@ -28,7 +28,7 @@ use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 
 /// The current protocol version. That of release 0.5.0 is 12.
-pub(super) const VERSION: u16 = 14;
+pub(super) const VERSION: u16 = 13;
 
 /// The first version with [`SiteRequest::BeginPurge`].
 pub(super) const PURGE_TICKET_VERSION: u16 = 13;
@@ -45,11 +45,8 @@ pub(super) const ROWS_READ_VERSION: u16 = 13;
 /// The first version with [`Request::ScanFirstRows`].
 pub(super) const FIRST_ROWS_VERSION: u16 = 13;
 
-/// The first version with [`Request::SkipScan`].
+/// The first version with [`Request::SkipScan`] and [`Request::DistinctScan`].
 pub(super) const SKIP_SCAN_VERSION: u16 = 13;
-
-/// The first version with [`Request::DistinctScan`].
-pub(super) const DISTINCT_SCAN_VERSION: u16 = 14;
 
 /// The version in every [`SenderHeader`].
 pub(super) const MIN_VERSION: u16 = 2;
