@@ -12,6 +12,7 @@ use crate::kv::prepared::Staged;
 use crate::kv::request::Task;
 use crate::kv::sorted::NewEntry;
 use crate::kv::space::Space;
+use crate::kv::undo;
 use crate::kv::versioning::ImportedWrite;
 use crate::kv::writes::{KeyState, WriteSet};
 use atoll_model::{CommitTime, Error, Result};
@@ -114,6 +115,19 @@ impl Txn {
             writes.set(limits, space, key, payload, KeyState::Unknown)
         })?;
         writes.insert_all(limits, space, &inserts)
+    }
+
+    /// Caches the stored values that the imported small commits replace. The committer needs them for the undo log, and
+    /// would read them from the disk one at a time. A member that lags imports many commits at once, and so catches up.
+    pub fn preload_imports(&self) {
+        let keys: Vec<(Arc<Space>, Slice)> = {
+            let state = self.state.lock();
+            let replacing = state.writes.versioning.imported.iter().filter(|write| write.previous.is_none());
+            replacing.map(|write| (write.space.clone(), write.key.clone())).collect()
+        };
+        let newest = self.shared.published.load_full();
+        // The committer meets any error again.
+        undo::preload_in_parallel(&keys, |(space, key)| drop(newest.read(space, key)));
     }
 
     /// Takes the locks of an exported piece without waiting. No transaction that holds a conflicting lock may be able

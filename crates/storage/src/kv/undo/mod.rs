@@ -35,7 +35,7 @@ pub(super) use self::validate::validate_reads;
 pub(super) use built::{Previous, build_records, read_records};
 pub(super) use overlay::Overlay;
 pub(super) use past::Past;
-pub(super) use previous::{preload, scan_keys};
+pub(super) use previous::{preload, preload_in_parallel, scan_keys};
 pub(super) use recorder::{Recorder, RecorderContext};
 pub(super) use saved::restore;
 

@@ -8,6 +8,7 @@ use atoll_model::probes;
 use fjall::Slice;
 use std::ops::Bound;
 use std::sync::Arc;
+use std::thread;
 use std::time::{Duration, Instant};
 
 /// The number of keys whose previous values are first sought with one scan.
@@ -25,6 +26,16 @@ const SLOW_LOOKUP: Duration = Duration::from_micros(40);
 const FIRST_PRELOADED_KEYS: usize = 4;
 const NEXT_PRELOADED_KEYS: usize = 64;
 
+/// The most threads that preload keys together, and the fewest keys for each.
+const MAX_PRELOADING_THREADS: usize = 16;
+const MIN_KEYS_PER_THREAD: usize = 16;
+
+fn is_slow(look_up: impl FnOnce()) -> bool {
+    let started_at = Instant::now();
+    look_up();
+    started_at.elapsed() >= SLOW_LOOKUP
+}
+
 /// Brings the values of keys into the caches, by calling `look_up`. While they seem to be there already, it tries only
 /// a few.
 pub(crate) fn preload<K>(keys: &[K], mut look_up: impl FnMut(&K)) {
@@ -33,12 +44,27 @@ pub(crate) fn preload<K>(keys: &[K], mut look_up: impl FnMut(&K)) {
         if position >= end && !position.is_multiple_of(NEXT_PRELOADED_KEYS) {
             continue;
         }
-        let started_at = Instant::now();
-        look_up(key);
-        if started_at.elapsed() >= SLOW_LOOKUP {
+        if is_slow(|| look_up(key)) {
             end = position + NEXT_PRELOADED_KEYS;
         }
     }
+}
+
+/// Like [`preload`], but waits for several reads of the disk at a time. Does nothing for a few keys.
+pub(crate) fn preload_in_parallel<K: Sync>(keys: &[K], look_up: impl Fn(&K) + Sync) {
+    if keys.len() < 2 * MIN_KEYS_PER_THREAD {
+        return;
+    }
+    let mut samples = keys.iter().step_by(keys.len().div_ceil(FIRST_PRELOADED_KEYS));
+    if !samples.any(|key| is_slow(|| look_up(key))) {
+        return;
+    }
+    thread::scope(|scope| {
+        for part in keys.chunks(keys.len().div_ceil(MAX_PRELOADING_THREADS).max(MIN_KEYS_PER_THREAD)) {
+            // If a thread cannot be started, the committer reads its keys.
+            let _ = thread::Builder::new().name("atoll-preload".into()).spawn_scoped(scope, || preload(part, &look_up));
+        }
+    });
 }
 
 /// Returns the number of keys that [`scan_previous`] needs for a scan.
@@ -76,13 +102,14 @@ pub(super) fn scan_previous(space: &Arc<Space>, snapshot: &Arc<Published>, keys:
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::collections::{HashMap, HashSet};
 
     fn preloaded(is_cold: impl Fn(usize) -> bool) -> Vec<usize> {
         let mut read = Vec::with_capacity(10_000);
         preload(&Vec::from_iter(0..10_000), |key| {
             read.push(*key);
             if is_cold(*key) {
-                std::thread::sleep(SLOW_LOOKUP);
+                thread::sleep(SLOW_LOOKUP);
             }
         });
         read
@@ -93,5 +120,21 @@ mod tests {
         let read = preloaded(|key| (6400..6500).contains(&key));
         assert!((0..FIRST_PRELOADED_KEYS).chain(6400..6500).all(|key| read.contains(&key)));
         assert!(read.len() < 5000, "{}", read.len());
+    }
+
+    #[test]
+    fn many_slow_lookups_are_spread_over_threads() {
+        let readers = |count: usize| {
+            let readers = parking_lot::Mutex::new(HashMap::new());
+            preload_in_parallel(&Vec::from_iter(0..count), |key| {
+                readers.lock().insert(*key, thread::current().id());
+                thread::sleep(SLOW_LOOKUP);
+            });
+            let readers = readers.into_inner();
+            (readers.len(), readers.into_values().collect::<HashSet<_>>().len())
+        };
+        assert_eq!(readers(10), (0, 0));
+        assert_eq!(readers(64), (64, 4));
+        assert_eq!(readers(1600), (1600, MAX_PRELOADING_THREADS));
     }
 }

@@ -40,7 +40,9 @@ impl Member {
             if let Some(index) = part {
                 pieces.push((LogHeader::piece(&member.read(index, index)?[0])?, None));
             }
-            pieces.iter().try_for_each(|(piece, time)| txn.import_at(&member.keys.space, &piece.0, *time))
+            pieces.iter().try_for_each(|(piece, time)| txn.import_at(&member.keys.space, &piece.0, *time))?;
+            txn.preload_imports();
+            Ok(())
         })
         .await
     }
