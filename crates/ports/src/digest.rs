@@ -18,7 +18,6 @@ use crate::scan::{BatchStream, KeyRange, ScanRequest};
 use atoll_model::{Result, SqlType, Value, text};
 use futures::TryStreamExt as _;
 use serde::{Deserialize, Serialize};
-use tokio::time::Instant;
 
 /// The number of hexadecimal digits used from each hash. The result fits in a signed 64-bit integer in every engine.
 pub const HASH_DIGITS: usize = 15;
@@ -102,11 +101,11 @@ pub fn whole_rows(replica: &Replica, range: &KeyRange) -> ScanRequest {
 ///
 /// # Errors
 /// Any error from the scan.
-pub async fn of_scan(replica: &Replica, mut batches: BatchStream) -> Result<Digest> {
+pub async fn of_scan(replica: &Replica, batches: BatchStream) -> Result<Digest> {
     let types: Vec<&SqlType> = replica.table.columns.iter().map(|column| &column.ty).collect();
     let mut digest = Digest::default();
     let mut canonical = vec![];
-    let mut resumed_at = Instant::now();
+    let mut batches = atoll_scheduler::paced(batches);
     while let Some(batch) = batches.try_next().await? {
         for row in 0..batch.num_rows() {
             let cells = types.iter().zip(batch.columns());
@@ -115,9 +114,6 @@ pub async fn of_scan(replica: &Replica, mut batches: BatchStream) -> Result<Dige
             write_canonical(types.iter().copied().zip(&values), &mut canonical);
             digest.add(&canonical);
         }
-        // The scan of an embedded site never waits, and a fragment can have gigabytes.
-        atoll_scheduler::pace(resumed_at.elapsed()).await;
-        resumed_at = Instant::now();
     }
     Ok(digest)
 }

@@ -6,6 +6,7 @@
 //! | starts a further task for the same work | [`inherit`] |
 //! | has finished a step of a statement | [`yield_now`] or [`admitted`] |
 //! | has finished a step of a background job | [`pace`] |
+//! | reads a long scan for a background job | [`paced`] |
 //! | computes for long, and cannot await | [`checkpoint`] or [`run_blocking`] |
 //! | has processed one row or key, on any thread | [`step`] |
 //! | makes a statement wait for a resource | [`waits::during`] |
@@ -39,6 +40,6 @@ pub use pool::{checkpoint, is_pool_thread, start};
 pub use roles::{account_for, current_account, role_usage};
 pub use slots::{Slot, Slots};
 pub use steps::step;
-pub use task::{admitted, become_bulk, inherit, pace, yield_now};
+pub use task::{admitted, become_bulk, inherit, pace, paced, yield_now};
 pub use thread::{BulkThread, Priority};
 pub use work::{Owner, OwnerHandle, Ticket, Work, current_owner, mark_committing};

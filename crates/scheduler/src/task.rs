@@ -9,8 +9,9 @@ use crate::moved;
 use crate::pool::{self, Pool};
 use crate::waits::{self, WaitEvent};
 use crate::work::{Work, current_owner};
-use futures::FutureExt as _;
 use futures::future::BoxFuture;
+use futures::stream::{self, BoxStream};
+use futures::{FutureExt as _, StreamExt as _};
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -99,6 +100,20 @@ pub async fn pace(step: Duration) {
     } else {
         waits::during(WaitEvent::DiskBudget, tokio::time::sleep(rest)).await
     }
+}
+
+/// Makes the reading and processing of each item a step, which ends with [`pace`]. The scan of an embedded site never
+/// waits, so its reader would otherwise keep its thread for a whole fragment, and could not be cancelled.
+pub fn paced<T: Send + 'static>(items: BoxStream<'static, T>) -> BoxStream<'static, T> {
+    let next = |(mut items, step_start): (BoxStream<'static, T>, Option<Instant>)| async move {
+        if let Some(started_at) = step_start {
+            pace(started_at.elapsed()).await;
+        }
+        let started_at = Instant::now();
+        let item = items.next().await?;
+        Some((item, (items, Some(started_at))))
+    };
+    stream::unfold((items, None), next).fuse().boxed()
 }
 
 /// A future whose polls count for its work.
@@ -275,6 +290,15 @@ mod tests {
             (0..1000).any(|_| tokio::task::coop::consume_budget().now_or_never().is_none())
         });
         assert!(task.await?);
+        Ok(())
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+    async fn job_moves_to_the_pool_during_a_scan_that_never_waits() -> TestResult {
+        let pool = pool_with_one_turn()?;
+        let scan = paced(stream::iter(0..3_u8).boxed());
+        let is_in_pool = scan.map(|_| pool::is_pool_thread()).collect::<Vec<bool>>();
+        assert_eq!(spawn(&pool, Work::job(), is_in_pool).await?, [false, true, true]);
         Ok(())
     }
 

@@ -16,6 +16,7 @@ use atoll_model::{
 use atoll_ports::cluster::{CopiedRows, TableLock};
 use atoll_ports::digest::Digest;
 use atoll_ports::join::try_join_all;
+use atoll_ports::scheduler;
 use atoll_ports::site::{KeyRange, LockMode, LockWait, Replica, RowChange};
 use futures::TryStreamExt as _;
 use std::borrow::Cow;
@@ -250,7 +251,8 @@ impl TargetFiller<'_> {
         for source in sources {
             let branch = self.snapshots.branch_for_read(source.site).await?;
             let outdated = KeyRange::prefix(vec![Value::Bool(true)]);
-            let mut chunks = rows::scan_range(&*branch, source, Some(shadows.outdated_index), outdated, &key)?;
+            let chunks = rows::scan_range(&*branch, source, Some(shadows.outdated_index), outdated, &key)?;
+            let mut chunks = scheduler::paced(chunks);
             while let Some(chunk) = chunks.try_next().await? {
                 count += chunk.len() as u64;
             }

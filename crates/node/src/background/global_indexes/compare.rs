@@ -6,6 +6,7 @@ use atoll_model::{EntryTable, Result, SqlType, Table};
 use atoll_ports::cluster::{FragmentRef, RowReads as _};
 use atoll_ports::digest::{Digest, write_canonical};
 use atoll_ports::progress::Progress;
+use atoll_ports::scheduler;
 use atoll_ports::site::{KeyRange, ScanRequest};
 use futures::TryStreamExt as _;
 use std::sync::Arc;
@@ -49,7 +50,8 @@ async fn digest(
             limit: None,
             batch_size: SCAN_BATCH_ROWS,
         };
-        let (_, mut batches) = txn.scan(&FragmentRef { table: table.clone(), position }, request)?;
+        let (_, batches) = txn.scan(&FragmentRef { table: table.clone(), position }, request)?;
+        let mut batches = scheduler::paced(batches);
         while let Some(batch) = batches.try_next().await? {
             for row in rows::from_batch(&batch, &types)? {
                 if located.iter().all(|offset| !row[*offset].is_null()) {
@@ -59,7 +61,6 @@ async fn digest(
                 }
             }
             progress.add_rows(batch.num_rows() as u64);
-            tokio::task::yield_now().await;
         }
     }
     Ok(digest)

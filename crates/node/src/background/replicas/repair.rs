@@ -12,6 +12,7 @@ use crate::shared::serving::maintenance_options;
 use atoll_model::{Catalog, CatalogCommand, Error, ErrorKind, Result, SiteEngine, SiteId, Table};
 use atoll_ports::digest::Digest;
 use atoll_ports::repair::{LossScope, Repair};
+use atoll_ports::scheduler;
 use atoll_ports::site::{Branch, BranchOptions, KeyRange, Replica};
 use futures::TryStreamExt as _;
 use std::collections::BTreeSet;
@@ -307,7 +308,7 @@ async fn digest(node: &Arc<NodeContext>, replica: &Replica) -> Result<Digest> {
 
 async fn count_rows(node: &Arc<NodeContext>, replica: &Replica) -> Result<usize> {
     let branch = read_only_branch(node, replica).await?;
-    let keys = scan_columns(&*branch, replica, None, &replica.table.key_positions())?;
+    let keys = scheduler::paced(scan_columns(&*branch, replica, None, &replica.table.key_positions())?);
     let rows = keys.try_fold(0, async |rows, chunk| Ok(rows + chunk.len())).await;
     branch.rollback();
     rows

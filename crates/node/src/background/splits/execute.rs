@@ -16,6 +16,7 @@ use atoll_model::{
     SiteId, Table, probes,
 };
 use atoll_ports::cluster::{CatalogAccess as _, CommitControl as _, SchemaChanges as _, SiteInfo};
+use atoll_ports::scheduler;
 use atoll_ports::site::BranchOptions;
 use atoll_ports::task::delay_point;
 use futures::TryStreamExt as _;
@@ -165,7 +166,8 @@ pub(super) async fn sample_row_keys(
     fragment_index: usize,
 ) -> Result<Vec<(Key, f64)>> {
     let txn = Txn::begin(node, BranchOptions { read_only: true, ..maintenance_options() });
-    let mut rows = txn.storage().stored_columns(table, fragment_index, None, &table.fragmentation_positions()).await?;
+    let rows = txn.storage().stored_columns(table, fragment_index, None, &table.fragmentation_positions()).await?;
+    let mut rows = scheduler::paced(rows);
     let max_keys = probes::threshold("repartition: keys sampled for the median", 4, MAX_SAMPLED_KEYS);
     let mut keys = vec![];
     let mut stride = 1u64;

@@ -13,6 +13,7 @@ use crate::rows;
 use atoll_model::{Error, ErrorKind, Result, Row, SqlType, Value};
 use atoll_ports::digest::{Digest, whole_rows, write_canonical};
 use atoll_ports::rows::value_at;
+use atoll_ports::scheduler;
 use atoll_ports::session::BatchStream;
 use atoll_ports::site::{KeyRange, ScanRequest};
 use futures::{TryStreamExt as _, future};
@@ -154,7 +155,7 @@ impl<'c> ReplicaPair<'c> {
     /// Returns every `step`-th key of a range, without duplicates.
     async fn bounds(&self, source: &CheckedReplica, range: &KeyRange, step: u64) -> Result<Vec<Vec<Value>>> {
         let request = ScanRequest { columns: self.key.clone(), ..whole_rows(&source.replica, range) };
-        let mut batches = source.branch.scan(&source.replica, request)?;
+        let mut batches = scheduler::paced(source.branch.scan(&source.replica, request)?);
         let types = self.key.iter().map(|position| &source.replica.table.columns[*position].ty);
         let mut bounds: Vec<Vec<Value>> = vec![];
         let mut rows_scanned: u64 = 0;
@@ -238,7 +239,7 @@ struct RowCursor<'c> {
 impl<'c> RowCursor<'c> {
     fn of(source: &'c CheckedReplica, range: &KeyRange, key: &[usize]) -> Result<Self, ReadFailure<'c>> {
         let batches = source.branch.scan(&source.replica, whole_rows(&source.replica, range));
-        let batches = batches.map_err(|error| ReadFailure { source, error })?;
+        let batches = scheduler::paced(batches.map_err(|error| ReadFailure { source, error })?);
         Ok(RowCursor { source, key: key.to_vec(), batches, buffer: VecDeque::new(), last: None })
     }
 
