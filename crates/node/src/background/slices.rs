@@ -57,7 +57,7 @@ pub(super) fn chunk_rows() -> usize {
     probes::threshold("slices: rows of a chunk", 1, CHUNK_ROWS)
 }
 
-fn min_slice_rows() -> usize {
+pub(super) fn min_slice_rows() -> usize {
     probes::threshold("slices: rows of the first slice", 2, MIN_SLICE_ROWS)
 }
 

@@ -3,7 +3,7 @@
 //!
 //! The keys are read without locks. The copy of a row finds its target again under the row's lock.
 
-use crate::background::slices::SliceSize;
+use crate::background::slices::{SliceSize, min_slice_rows};
 use crate::rows::Key;
 use atoll_model::memory::Reservation;
 use atoll_model::{Table, Value, probes};
@@ -14,6 +14,9 @@ const MAX_KEY_BYTES: usize = 64 << 20;
 
 /// The size of the rows at which a chunk ends.
 const MAX_CHUNK_BYTES: usize = 8 << 20;
+
+/// The greatest factor by which the largest slice may exceed one for whose rows the sorter still waits.
+const MAX_IMBALANCE: usize = 4;
 
 /// The rows of one slice.
 #[derive(Default)]
@@ -76,14 +79,50 @@ impl KeySorter {
         slice.keys.push((key, row_bytes));
     }
 
-    /// Returns true if a slice has reached `limit`, or the keys have used up their memory.
+    /// Returns true if a slice has reached `limit`, or the keys have used up their memory. Sites can get unequal shares,
+    /// so the largest slice may exceed the limit on rows until the others are large enough to be ingested.
     pub(super) fn is_full(&self, limit: SliceSize) -> bool {
-        self.slices.values().any(|slice| slice.size.reaches(limit))
+        let sizes = || self.slices.values().map(|slice| slice.size);
+        let most_rows = sizes().map(|size| size.rows).max().unwrap_or(0);
+        let needs_rows = |size: SliceSize| size.rows < min_slice_rows() && size.rows * MAX_IMBALANCE >= most_rows;
+        (most_rows >= limit.rows && !sizes().any(needs_rows))
+            || sizes().any(|size| size.bytes >= limit.bytes)
             || self.slices.values().map(|slice| slice.key_bytes).sum::<usize>() >= self.max_key_bytes
     }
 
     /// Returns the slices. None of them is empty.
     pub(super) fn into_slices(self) -> impl Iterator<Item = SliceKeys> {
         self.slices.into_values()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Adds rows until the sorter is full, and returns the rows of its slices. Targets 0 and 3 have the same sites.
+    fn slice_rows(target_of: impl Fn(usize) -> usize) -> Vec<usize> {
+        let mut sorter =
+            KeySorter { slice_of_target: vec![0, 1, 2, 0], slices: BTreeMap::new(), max_key_bytes: MAX_KEY_BYTES };
+        let limit = SliceSize { rows: min_slice_rows(), bytes: usize::MAX };
+        let mut row = 0;
+        while !sorter.is_full(limit) {
+            sorter.add(vec![], 1, Some(target_of(row)));
+            row += 1;
+        }
+        sorter.into_slices().map(|slice| slice.row_count()).collect()
+    }
+
+    #[test]
+    fn uneven_targets_all_get_enough_rows_to_ingest() {
+        let rows = min_slice_rows();
+        assert_eq!(slice_rows(|row| row % 4), [2 * rows - 1, rows, rows]);
+    }
+
+    #[test]
+    fn sorter_does_not_wait_for_a_range_that_has_ended() {
+        let rows = min_slice_rows();
+        assert_eq!(slice_rows(|row| usize::from(row >= 100)), [100, rows]);
+        assert_eq!(slice_rows(|row| usize::from(row >= rows / 2)), [rows / 2, 2 * rows + 1]);
     }
 }
