@@ -5,7 +5,7 @@
 //!
 //! Invariant: a chunk has at least one row, so a backfill can always advance.
 
-use super::slices::SliceSizer;
+use super::slices::{CopySize, SliceSizer, needs_small_commits};
 use crate::cluster::term::term_ended;
 use crate::shared::context::NodeContext;
 use crate::sites::copy_limit::CopyLimiter;
@@ -45,10 +45,10 @@ pub(super) trait Backfill<M> {
 }
 
 pub(super) enum StepOutcome {
-    /// A chunk of `bytes` was committed. It could block writers for `duration`.
+    /// A chunk was committed. It could block writers for `duration`.
     Chunk {
         duration: Duration,
-        bytes: usize,
+        size: CopySize,
     },
     /// A slice of `bytes` was committed.
     Slice {
@@ -76,10 +76,12 @@ pub(super) async fn run<M>(
         let mut retry_delay = None;
         let mut copied_bytes = None;
         match task.step(&manager, sizer, &mut slices).await {
-            Ok(StepOutcome::Chunk { duration, bytes }) => {
+            Ok(StepOutcome::Chunk { duration, size }) => {
                 sizer.record_duration(duration);
-                slices.record_chunk(bytes);
-                copied_bytes = Some(bytes);
+                let must_be_small = needs_small_commits(sizer.is_distant);
+                sizer.record_size(size, must_be_small);
+                slices.record_chunk(size.read.bytes);
+                copied_bytes = Some(size.read.bytes);
                 scheduler::pace(started_at.elapsed()).await;
             }
             Ok(StepOutcome::Slice { bytes }) => {
@@ -136,6 +138,8 @@ fn max_chunk_rows() -> usize {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct BatchSizer {
     rows: usize,
+    /// The limit that keeps the commit of a chunk from delaying short work.
+    max_rows: usize,
     /// Duration of the last single-row chunk, which approximates the fixed cost of the round trips and the commit.
     overhead: Duration,
     /// True in a cluster with several regions, where that cost can exceed any fixed target.
@@ -148,6 +152,7 @@ impl Default for BatchSizer {
     fn default() -> Self {
         BatchSizer {
             rows: INITIAL_CHUNK_ROWS.min(max_chunk_rows()),
+            max_rows: usize::MAX,
             overhead: Duration::ZERO,
             is_distant: false,
             slow_chunk: None,
@@ -161,13 +166,23 @@ impl BatchSizer {
     }
 
     pub(crate) fn rows(self) -> usize {
-        self.rows
+        self.rows_at_least(1)
+    }
+
+    /// Like [`BatchSizer::rows`], but only short work makes the result less than `min_rows`.
+    pub(super) fn rows_at_least(self, min_rows: usize) -> usize {
+        self.rows.max(min_rows).min(self.max_rows)
     }
 
     /// Returns true if the next chunk may wait for a row lock. Only a single-row chunk may, because it holds no other
     /// row lock at that site and so cannot deadlock there.
     pub(crate) fn may_wait_for_lock(self) -> bool {
         self.rows == 1
+    }
+
+    /// Limits the next chunk, on the assumption that its rows resemble those of the last one.
+    fn record_size(&mut self, size: CopySize, must_be_small: bool) {
+        self.max_rows = if must_be_small { size.small_commit_rows() } else { usize::MAX };
     }
 
     /// Adjusts the size after a chunk that completed in `elapsed`.
@@ -223,6 +238,24 @@ impl BatchSizer {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::background::slices::SliceSize;
+
+    #[test]
+    fn chunks_write_little_beside_short_work() {
+        let mut sizer = BatchSizer { rows: MAX_CHUNK_ROWS, ..BatchSizer::default() };
+        for (row_bytes, written_rows, must_be_small, expected) in [
+            (100, 1000, true, 2048),
+            (4 << 10, 1000, true, 128),
+            (1 << 20, 1000, true, 1),
+            (100, 500, true, 4096),
+            (100, 0, true, MAX_CHUNK_ROWS),
+            (100, 1000, false, MAX_CHUNK_ROWS),
+        ] {
+            let read = SliceSize { rows: 1000, bytes: 1000 * row_bytes };
+            sizer.record_size(CopySize { read, written_rows }, must_be_small);
+            assert_eq!([sizer.rows(), sizer.rows_at_least(4096)], [expected; 2], "{row_bytes}, {written_rows}");
+        }
+    }
 
     #[test]
     fn round_trips_between_regions_do_not_shrink_the_chunks() {

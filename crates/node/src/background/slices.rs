@@ -6,6 +6,9 @@
 //! has begun. Rows that are busy thus pass through the journal. `NOWAIT` and `SKIP LOCKED` do not wait, so they find
 //! the rows locked for the whole slice.
 //!
+//! All commits of a store wait while it journals one. While short work is running, chunks are therefore small, and
+//! they replace a slice that turns out to be too small for an ingestion.
+//!
 //! Invariant: single chunks follow every slice that was not ingested, so a copy advances even if no slice succeeds.
 
 use crate::concurrency::active_transactions::ActiveTransaction as _;
@@ -14,6 +17,7 @@ use crate::shared::serving::maintenance_options;
 use crate::transaction::Txn;
 use atoll_model::{Result, SiteId, probes};
 use atoll_ports::cluster::{CommitControl as _, Release};
+use atoll_ports::scheduler;
 use atoll_ports::task::{self, delay_point};
 use std::sync::Arc;
 use std::time::Duration;
@@ -45,6 +49,9 @@ const MIN_BACKOFF_BYTES: usize = 1 << 20;
 /// Their size after a rollback. Each attempt on busy rows delays a writer, and wastes the work of a slice.
 const ROLLBACK_BACKOFF_BYTES: usize = 128 << 20;
 
+/// The most that a journaled commit writes while short work is running. The committer needs a few milliseconds for it.
+const SMALL_COMMIT: SliceSize = SliceSize { rows: 2 << 10, bytes: 512 << 10 };
+
 /// The interval at which a slice checks whether a transaction waits for it.
 const CHECK_INTERVAL: Duration = Duration::from_millis(25);
 
@@ -69,6 +76,11 @@ fn rollback_backoff_bytes() -> usize {
     probes::threshold("slices: bytes after a rollback", 1, ROLLBACK_BACKOFF_BYTES)
 }
 
+/// Returns true if journaled commits must be small now. Between regions, their round trips would take too long.
+pub(super) fn needs_small_commits(is_distant: bool) -> bool {
+    !is_distant && scheduler::has_short_work(std::time::Instant::now())
+}
+
 /// The size of a slice, or the limit on it.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct SliceSize {
@@ -80,6 +92,56 @@ impl SliceSize {
     pub(super) fn reaches(self, limit: SliceSize) -> bool {
         self.rows >= limit.rows || self.bytes >= limit.bytes
     }
+}
+
+/// The rows that a chunk or a slice has read, and how many it has written.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct CopySize {
+    pub(super) read: SliceSize,
+    pub(super) written_rows: usize,
+}
+
+impl CopySize {
+    /// Returns the size of a copy that writes every row that it reads.
+    pub(super) fn of_all(read: SliceSize) -> CopySize {
+        CopySize { read, written_rows: read.rows }
+    }
+
+    /// Returns the number of rows like these that a small commit can cover. It is at least one.
+    pub(super) fn small_commit_rows(self) -> usize {
+        let rows = self.read.rows.max(self.written_rows);
+        let row_bytes = (self.read.bytes / rows.max(1)).max(1);
+        let max_written = (SMALL_COMMIT.bytes / row_bytes).clamp(1, SMALL_COMMIT.rows);
+        (max_written * rows).checked_div(self.written_rows).unwrap_or(usize::MAX)
+    }
+}
+
+/// How the rows of a filled slice reach their targets.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum WritePath {
+    Ingestion,
+    Journal,
+    /// The slice is rolled back, and single chunks copy its rows.
+    Chunks,
+}
+
+impl WritePath {
+    fn choose(size: CopySize, is_large: bool, must_be_small: bool) -> WritePath {
+        if is_large {
+            WritePath::Ingestion
+        } else if must_be_small && size.read.rows > size.small_commit_rows() {
+            WritePath::Chunks
+        } else {
+            WritePath::Journal
+        }
+    }
+}
+
+/// A slice that has all its chunks.
+struct FilledSlice<T> {
+    output: T,
+    size: CopySize,
+    path: WritePath,
 }
 
 /// The transaction of a slice.
@@ -99,8 +161,11 @@ impl Slice {
         tokio::task::yield_now().await;
     }
 
-    /// Returns the result of `fill` and whether the commit was large, or `None` if it must be rolled back.
-    async fn fill_and_commit<T>(&self, fill: impl Future<Output = Result<Option<T>>>) -> Result<Option<(T, bool)>> {
+    /// Commits the slice, unless chunks must replace it. Returns `None` if it was not completed.
+    async fn fill_and_commit<T>(
+        &self,
+        fill: impl Future<Output = Result<Option<(T, CopySize)>>>,
+    ) -> Result<Option<FilledSlice<T>>> {
         let watcher = task::spawn(wait_until_blocking(self.node.clone(), self.txn.number())).abort_on_drop();
         let built = tokio::select! {
             biased;
@@ -110,17 +175,21 @@ impl Slice {
                 None
             }
         };
-        if built.is_some() {
+        if built.as_ref().is_some_and(|filled| filled.path != WritePath::Chunks) {
             self.txn.commit().await?;
         }
         Ok(built)
     }
 
-    async fn fill_and_build<T>(&self, fill: impl Future<Output = Result<Option<T>>>) -> Result<Option<(T, bool)>> {
-        let Some(filled) = fill.await? else { return Ok(None) };
+    async fn fill_and_build<T>(
+        &self,
+        fill: impl Future<Output = Result<Option<(T, CopySize)>>>,
+    ) -> Result<Option<FilledSlice<T>>> {
+        let Some((output, size)) = fill.await? else { return Ok(None) };
         delay_point("slices: between the last chunk and the build").await;
         let is_large = self.txn.build_if_large().await?;
-        Ok(Some((filled, is_large)))
+        let must_be_small = needs_small_commits(self.node.sites.regions().are_several());
+        Ok(Some(FilledSlice { output, size, path: WritePath::choose(size, is_large, must_be_small) }))
     }
 }
 
@@ -165,26 +234,23 @@ impl SliceSizer {
         is_due.then_some(SliceSize { rows: self.rows, bytes })
     }
 
-    /// Runs `fill`, which adds the chunks of `slice`, and commits them. Returns `None` if the slice was rolled back,
-    /// for a waiter or because `fill` has returned `None`.
+    /// Runs `fill`, which adds the chunks of `slice`, and commits them. Returns `None` if the slice was rolled back:
+    /// for a waiter, for short work, or because `fill` has returned `None`.
     pub(super) async fn commit<T>(
         &mut self,
         slice: &Slice,
-        fill: impl Future<Output = Result<Option<T>>>,
-    ) -> Result<Option<T>> {
+        fill: impl Future<Output = Result<Option<(T, CopySize)>>>,
+    ) -> Result<Option<(T, CopySize)>> {
         let started_at = Instant::now();
         let outcome = slice.fill_and_commit(fill).await;
         // This has no effect after a commit.
         slice.txn.rollback();
-        match outcome {
-            Ok(Some((_, true))) => {
-                probes::rare("slices: a slice is ingested");
-                self.resize(started_at.elapsed());
-            }
-            Ok(Some((_, false))) => self.back_off(min_backoff_bytes()),
-            Ok(None) | Err(_) => self.back_off(rollback_backoff_bytes()),
+        match &outcome {
+            Ok(Some(filled)) => self.record_slice(filled.path, filled.size.read, started_at.elapsed()),
+            Ok(None) | Err(_) => self.record_failure(),
         }
-        Ok(outcome?.map(|(filled, _)| filled))
+        let committed = outcome?.filter(|filled| filled.path != WritePath::Chunks);
+        Ok(committed.map(|filled| (filled.output, filled.size)))
     }
 
     /// Records a chunk that has committed alone.
@@ -192,6 +258,19 @@ impl SliceSizer {
         self.pending_bytes = self.pending_bytes.saturating_sub(bytes);
     }
 
+    fn record_slice(&mut self, path: WritePath, size: SliceSize, elapsed: Duration) {
+        match path {
+            WritePath::Ingestion => {
+                probes::rare("slices: a slice is ingested");
+                // The slices of uneven targets differ from the limit.
+                self.resize(elapsed.mul_f64(self.rows as f64 / size.rows.max(1) as f64));
+            }
+            WritePath::Journal => self.pending_bytes = min_backoff_bytes().max(1),
+            WritePath::Chunks => self.pending_bytes = size.bytes.max(1),
+        }
+    }
+
+    /// Adjusts the limit, given the time of a slice that reaches it.
     fn resize(&mut self, elapsed: Duration) {
         if elapsed > TARGET_SLICE_DURATION * 2 {
             self.rows = (self.rows / 2).max(min_slice_rows());
@@ -200,9 +279,9 @@ impl SliceSizer {
         }
     }
 
-    fn back_off(&mut self, bytes: usize) {
+    fn record_failure(&mut self) {
         self.rows = min_slice_rows();
-        self.pending_bytes = bytes.max(1);
+        self.pending_bytes = rollback_backoff_bytes();
     }
 }
 
@@ -218,8 +297,35 @@ mod tests {
         sizer.resize(Duration::from_secs(2));
         assert_eq!(sizer.rows, MAX_SLICE_ROWS / 2);
 
-        sizer.back_off(4 * MIN_BACKOFF_BYTES);
+        sizer.record_failure();
         sizer.record_chunk(MIN_BACKOFF_BYTES);
-        assert_eq!((sizer.rows, sizer.pending_bytes), (MIN_SLICE_ROWS, 3 * MIN_BACKOFF_BYTES));
+        assert_eq!((sizer.rows, sizer.pending_bytes), (MIN_SLICE_ROWS, ROLLBACK_BACKOFF_BYTES - MIN_BACKOFF_BYTES));
+    }
+
+    #[test]
+    fn small_slices_of_uneven_targets_do_not_change_the_limit() {
+        let rows = 4 * MIN_SLICE_ROWS;
+        let mut sizer = SliceSizer { rows, pending_bytes: 0 };
+        let size = SliceSize { rows: MIN_SLICE_ROWS, bytes: 3 * MIN_BACKOFF_BYTES };
+        for (path, pending_bytes) in
+            [(WritePath::Ingestion, 0), (WritePath::Journal, MIN_BACKOFF_BYTES), (WritePath::Chunks, size.bytes)]
+        {
+            sizer.record_slice(path, size, TARGET_SLICE_DURATION / 3);
+            assert_eq!((sizer.rows, sizer.pending_bytes), (rows, pending_bytes), "{path:?}");
+        }
+    }
+
+    #[test]
+    fn chunks_replace_a_long_journaled_commit_beside_short_work() {
+        for (written_rows, is_large, must_be_small, expected) in [
+            (16_000, true, true, WritePath::Ingestion),
+            (16_000, false, false, WritePath::Journal),
+            (16_000, false, true, WritePath::Chunks),
+            (100, false, true, WritePath::Journal),
+            (0, false, true, WritePath::Journal),
+        ] {
+            let size = CopySize { read: SliceSize { rows: 16_000, bytes: 2 << 20 }, written_rows };
+            assert_eq!(WritePath::choose(size, is_large, must_be_small), expected, "{written_rows}");
+        }
     }
 }

@@ -147,12 +147,13 @@ async fn step(
             return match outcome {
                 ChunkOutcome::Done { progress, bytes } => {
                     let duration = started_at.elapsed();
+                    let size = chunk::copy_size(&progress, bytes);
                     delay_point("backfill: between a chunk and its checkpoint").await;
                     checkpoint.advance(progress);
                     save_checkpoint(manager, member.target, checkpoint).await?;
                     Ok(match slice_limit {
                         Some(_) => StepOutcome::Slice { bytes },
-                        None => StepOutcome::Chunk { duration, bytes },
+                        None => StepOutcome::Chunk { duration, size },
                     })
                 }
                 ChunkOutcome::Locked => Ok(StepOutcome::Locked),

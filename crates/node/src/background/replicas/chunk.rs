@@ -9,7 +9,7 @@
 use super::checkpoint::{BackfillCheckpoint, ChunkProgress, Pass};
 use super::compare::{ChunkDiff, changes_only_zero_signs, compare};
 use crate::background::chunking::BatchSizer;
-use crate::background::slices::{self, Slice, SliceSize, SliceSizer};
+use crate::background::slices::{self, CopySize, Slice, SliceSize, SliceSizer};
 use crate::rows::{Describe, Key, compare_keys, read_run, row_change};
 use crate::shared::context::NodeContext;
 use crate::shared::serving::maintenance_options;
@@ -48,6 +48,11 @@ pub(super) enum ChunkOutcome {
     RolledBack,
 }
 
+/// Returns the size of a chunk or a slice that has read `bytes`.
+pub(super) fn copy_size(progress: &ChunkProgress, bytes: usize) -> CopySize {
+    CopySize { read: SliceSize { rows: progress.rows as usize, bytes }, written_rows: progress.written as usize }
+}
+
 /// Processes the next chunk.
 pub(super) async fn run(
     node: &Arc<NodeContext>,
@@ -81,8 +86,8 @@ pub(super) async fn run_slice(
     invariant!(checkpoint.pass == Pass::Copy, "a slice does not verify");
     let slice = Slice::begin(node);
     let fill = Box::pin(fill_slice(node, &slice, target, checkpoint.clone(), limit));
-    let outcome = sizer.commit(&slice, fill).await?;
-    Ok(outcome.unwrap_or(ChunkOutcome::RolledBack))
+    let Some((progress, size)) = sizer.commit(&slice, fill).await? else { return Ok(ChunkOutcome::RolledBack) };
+    Ok(ChunkOutcome::Done { progress, bytes: size.read.bytes })
 }
 
 /// Adds the chunks after `position` to a slice. Returns their total, or `None` if there is none.
@@ -92,7 +97,7 @@ async fn fill_slice(
     target: BackfillTarget,
     mut position: BackfillCheckpoint,
     limit: SliceSize,
-) -> Result<Option<ChunkOutcome>> {
+) -> Result<Option<(ChunkProgress, CopySize)>> {
     let mut size = SliceSize::default();
     let mut written = 0;
     let mut has_chunk = false;
@@ -122,7 +127,8 @@ async fn fill_slice(
         slice.pause().await;
     }
     let progress = ChunkProgress { end: position.last_key, rows: size.rows as u64, written };
-    Ok(has_chunk.then_some(ChunkOutcome::Done { progress, bytes: size.bytes }))
+    let total = copy_size(&progress, size.bytes);
+    Ok(has_chunk.then_some((progress, total)))
 }
 
 async fn process_chunk(

@@ -16,7 +16,7 @@ use super::execute::SWITCH_LOCK_TIMEOUT;
 use super::slice_keys::{KeySorter, SliceKeys};
 use super::{RepartitionId, SplitManager, execute, layout, spread};
 use crate::background::chunking::{Backfill, BatchSizer, StepOutcome, is_transient};
-use crate::background::slices::{self, Slice, SliceSize, SliceSizer};
+use crate::background::slices::{self, CopySize, Slice, SliceSize, SliceSizer};
 use crate::rows::{self, Key, RowRun};
 use crate::shared::context::NodeContext;
 use crate::shared::serving::maintenance_options;
@@ -341,17 +341,17 @@ impl RepartitionTask {
             Some(TaskStep::Copy { table, fragment_index, range }) => match slice_limit {
                 Some(limit) => self.read_slices(&manager.node, *table, *fragment_index, range.clone(), limit).await?,
                 None => {
-                    let (next_steps, bytes) = self.copy(manager, *table, *fragment_index, range.clone(), sizer).await?;
-                    outcome = StepOutcome::Chunk { duration: started_at.elapsed(), bytes };
+                    let (next_steps, size) = self.copy(manager, *table, *fragment_index, range.clone(), sizer).await?;
+                    outcome = StepOutcome::Chunk { duration: started_at.elapsed(), size };
                     next_steps
                 }
             },
             Some(TaskStep::CopySlice(pending)) if slice_limit.is_some() => {
                 let slice = Slice::begin(&manager.node);
                 let fill = Box::pin(self.fill_slice(&slice, pending));
-                let Some((size, skipped)) = slices.commit(&slice, fill).await? else { return Ok(outcome) };
-                manager.count_copied_rows(self.id, pending.table, size.rows);
-                outcome = StepOutcome::Slice { bytes: size.bytes };
+                let Some((skipped, size)) = slices.commit(&slice, fill).await? else { return Ok(outcome) };
+                manager.count_copied_rows(self.id, pending.table, size.read.rows);
+                outcome = StepOutcome::Slice { bytes: size.read.bytes };
                 skipped.into_iter().collect()
             }
             Some(TaskStep::CopySlice(pending)) => {
@@ -362,7 +362,8 @@ impl RepartitionTask {
                     .copy_keys(&manager.node, pending.table, pending.fragment_index, keys, LockWait::SkipLocked)
                     .await?;
                 manager.count_copied_rows(self.id, pending.table, rows);
-                outcome = StepOutcome::Chunk { duration: started_at.elapsed(), bytes };
+                let size = CopySize::of_all(SliceSize { rows, bytes });
+                outcome = StepOutcome::Chunk { duration: started_at.elapsed(), size };
                 skipped.into_iter().chain(pending.rest_after(rows)).collect()
             }
             Some(TaskStep::CopyLocked { table, fragment_index, keys }) => {
@@ -421,7 +422,7 @@ impl RepartitionTask {
     fn chunk_rows(&self, sizer: BatchSizer) -> usize {
         let spread_rows = probes::threshold("spreading: rows of a chunk", 1, MIN_SPREAD_CHUNK_ROWS);
         let min_rows = if self.root.yields_to_clients() { spread_rows } else { 1 };
-        sizer.rows().max(min_rows)
+        sizer.rows_at_least(min_rows)
     }
 
     /// Reads the first rows of `range` without locking them, and removes them from it. Ends the transaction.
@@ -451,7 +452,7 @@ impl RepartitionTask {
         Ok(run)
     }
 
-    /// Copies one chunk, and returns the follow-up steps and its size in bytes.
+    /// Copies one chunk, and returns the follow-up steps and its size.
     async fn copy(
         &self,
         manager: &SplitManager,
@@ -459,7 +460,7 @@ impl RepartitionTask {
         fragment_index: usize,
         mut range: KeyRange,
         sizer: BatchSizer,
-    ) -> Result<(Vec<TaskStep>, usize)> {
+    ) -> Result<(Vec<TaskStep>, CopySize)> {
         let txn = Txn::begin(&manager.node, maintenance_options());
         let table = self.table(&txn, id)?;
         let run = self.read_chunk(&txn, &table, fragment_index, &mut range, self.chunk_rows(sizer)).await?;
@@ -467,7 +468,8 @@ impl RepartitionTask {
         let rest = (!run.reaches_end).then_some(TaskStep::Copy { table: id, fragment_index, range });
         let skipped = self.copy_keys(&manager.node, id, fragment_index, keys, LockWait::SkipLocked).await?;
         manager.count_copied_rows(self.id, id, run.rows.len());
-        Ok((skipped.into_iter().chain(rest).collect(), run.bytes()))
+        let size = CopySize::of_all(SliceSize { rows: run.rows.len(), bytes: run.bytes() });
+        Ok((skipped.into_iter().chain(rest).collect(), size))
     }
 
     /// Reads the keys of the next slices. Returns their steps, and then one for the rest of `range`.
@@ -505,8 +507,8 @@ impl RepartitionTask {
         Ok(sorter.into_slices().map(to_step).chain(rest).collect())
     }
 
-    /// Adds pending rows to a slice. Returns their size, and a step for any that were skipped.
-    async fn fill_slice(&self, slice: &Slice, pending: &PendingSlice) -> Result<Option<(SliceSize, Option<TaskStep>)>> {
+    /// Adds pending rows to a slice. Returns a step for any that were skipped, and the size of all.
+    async fn fill_slice(&self, slice: &Slice, pending: &PendingSlice) -> Result<Option<(Option<TaskStep>, CopySize)>> {
         let txn = &slice.txn;
         let fragment_index = pending.fragment_index;
         let table = self.table(txn, pending.table)?;
@@ -522,7 +524,7 @@ impl RepartitionTask {
             skipped.extend(locked_keys);
             slice.pause().await;
         }
-        Ok(Some((size, TaskStep::for_skipped(table.id, fragment_index, skipped))))
+        Ok(Some((TaskStep::for_skipped(table.id, fragment_index, skipped), CopySize::of_all(size))))
     }
 
     /// Copies the rows with the given keys to the targets in one transaction. Returns a step for any rows that were
