@@ -20,14 +20,14 @@ use crate::audit;
 use crate::sites::groups::errors::{unavailable, unknown_outcome};
 use crate::sites::groups::log::entry::{self, CommitMarker, Entry, LogPin};
 use atoll_model::{Error, Result, SiteId, costly_invariant, invariant, probes};
-use atoll_ports::{task, work};
+use atoll_ports::{scheduler, task, work};
 use atoll_protocol::group::{self, Epoch, Index};
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
@@ -309,7 +309,9 @@ impl Driver {
         // Members could not apply the batch if its `LoggedEntry` were kept during the gate's pause.
         let logging =
             async { self.propose(leadership, None, bytes, Box::pin(async {})).await.map(|(part, ())| part.index) };
-        let has_small_commits = self.with_state(DriverState::has_small_commits);
+        // All groups share a node's log. The scheduler also sees the small commits of those that other nodes host.
+        let has_small_commits = self.with_state(DriverState::has_small_commits)
+            || (self.uses_node_log && scheduler::has_short_work(Instant::now()));
         let index = self.part_gate.pass(size, has_small_commits, logging).await?;
         invariant!(index <= self.with_state(|state| state.log.committed()), "the part in batch {index} is committed");
         Ok(index)

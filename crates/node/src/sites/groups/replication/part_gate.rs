@@ -1,11 +1,12 @@
 //! Paces the parts of a group's large transactions, because the log is a queue in which small commits wait behind them.
 //!
-//! A group without small commits replicates many parts at a time. Otherwise it replicates one, and then leaves the
-//! members' disks to the other commits for as long as the part has taken.
+//! Without small commits, a group replicates many parts at a time. Otherwise it replicates one, and then leaves the
+//! members' disks to the other commits for as long as the part has taken. Those commits can belong to any group that
+//! shares the node's log.
 //!
 //! Distant members get a few parts at a time. One for each round trip would let a large prepare exceed its timeout.
 //!
-//! Invariant: in a group with small commits and nearby members, at most one full part is in flight.
+//! Invariant: beside small commits, a group with nearby members has at most one full part in flight.
 //! Tests: `parts_take_turns_only_beside_small_commits`, `distant_members_get_several_parts_at_a_time`.
 
 use atoll_model::Result;
@@ -15,7 +16,7 @@ use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep};
 
-/// The bytes of the parts that may be in flight in a group without small commits.
+/// The bytes of the parts that may be in flight while there are no small commits.
 const WINDOW_BYTES: usize = 8 << 20;
 /// The longest pause after a part. A part that takes longer has mostly waited for the network.
 const MAX_PAUSE: Duration = Duration::from_millis(10);
