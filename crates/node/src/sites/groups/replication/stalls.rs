@@ -62,7 +62,7 @@ impl StallLog {
         probes::rare("groups: a stall is noticed");
         if self.claim_report() {
             let cause = cause();
-            tracing::warn!(group, cause, "a commit in a replica group has waited for a second");
+            tracing::warn!(group, cause, "commit is stalled");
         }
         step.await
     }
