@@ -40,6 +40,12 @@ impl KeySpan {
 pub(super) struct FragmentRanges(Vec<(u32, RangeInclusive<u32>)>);
 
 impl FragmentRanges {
+    /// Returns the range that has only the fragment of a key.
+    pub(super) fn of_key(space: u32, key: &[u8]) -> FragmentRanges {
+        let fragment = padded_fragment(key);
+        FragmentRanges(vec![(space, fragment..=fragment)])
+    }
+
     /// Adds the fragments of the keys from `first` to `last`. The keys of a space must ascend.
     pub(super) fn add(&mut self, space: u32, first: &[u8], last: &[u8]) {
         let first = padded_fragment(first);

@@ -16,7 +16,7 @@ use super::backpressure::relieve_level_0;
 use super::compaction::{MAX_PACED_L0_RUNS, can_compact_whole};
 use super::compactor::{Flush, is_compacting};
 use super::error::lsm_error;
-use super::keys::{ANCHOR_KEY, KeyBounds};
+use super::keys::{ANCHOR_KEY, FragmentRanges, KeyBounds};
 use super::shared::Shared;
 use super::space::Space;
 use super::store::Store;
@@ -25,7 +25,7 @@ use super::undo::fragment_of;
 use atoll_model::{Error, ErrorKind, Result, probes};
 use atoll_scheduler::{BulkThread, Priority};
 use fjall::util::prefix_to_range;
-use fjall::{AbstractTree as _, Keyspace, Readable as _, Slice};
+use fjall::{AbstractTree as _, Readable as _, Slice};
 use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
@@ -130,7 +130,7 @@ impl Store {
             let shared = self.shared.clone();
             let round = tokio::task::spawn_blocking(move || shared.await_round()).await;
             let timestamp = round.map_err(|error| task_error("could not publish a purge", &error))??;
-            self.shared.snapshots.clear_caches(timestamp);
+            self.shared.snapshots.invalidate_caches(FragmentRanges::of_key(space.index, &prefix), timestamp);
         }
         Ok(deleted)
     }
@@ -252,7 +252,8 @@ impl<'a> Purge<'a> {
         txn.commit().await?;
         let files = FilePurge {
             shared: self.store.shared.clone(),
-            keyspace: self.space.keyspace.clone(),
+            space: self.space.clone(),
+            prefix: Slice::new(self.prefix),
             keys: (self.from.clone(), Bound::Excluded(end)),
             priority: self.priority.clone(),
             has_free_space: self.store.check_free_space(self.space.keyspace.disk_space()).is_ok(),
@@ -281,7 +282,9 @@ impl<'a> Purge<'a> {
 /// The part of a purge that works on SSTables. It blocks its thread.
 struct FilePurge {
     shared: Arc<Shared>,
-    keyspace: Keyspace,
+    space: Arc<Space>,
+    /// The start of all `keys`. It includes their fragment.
+    prefix: Slice,
     keys: KeyBounds,
     priority: Priority,
     /// True if the disk has room for a copy of the tree.
@@ -291,7 +294,7 @@ struct FilePurge {
 impl FilePurge {
     /// Flushes the anchor and removes the keys from the SSTables.
     fn run(&self) -> Result<()> {
-        let keyspace = &self.keyspace;
+        let keyspace = &self.space.keyspace;
         let failed = |error: fjall::Error| lsm_error("purging", keyspace.path(), &error);
         let compactor = &self.shared.compactor;
         Flush::start(keyspace).and_then(|flush| flush.wait(compactor)).map_err(failed)?;
@@ -313,7 +316,9 @@ impl FilePurge {
 
     /// Publishes a snapshot without the removed keys.
     fn publish(&self) -> Result<()> {
-        self.shared.await_round().map(|timestamp| self.shared.snapshots.clear_caches(timestamp))
+        let timestamp = self.shared.await_round()?;
+        self.shared.snapshots.invalidate_caches(FragmentRanges::of_key(self.space.index, &self.prefix), timestamp);
+        Ok(())
     }
 
     /// Returns false on a timeout.
@@ -332,13 +337,14 @@ impl FilePurge {
     }
 
     fn is_worth_compacting(&self) -> bool {
-        if !self.has_free_space || !can_compact_whole(&self.keyspace) {
+        let keyspace = &self.space.keyspace;
+        if !self.has_free_space || !can_compact_whole(keyspace) {
             return false;
         }
-        let entries = self.keyspace.approximate_len();
+        let entries = keyspace.approximate_len();
         let published = self.shared.published.load_full();
         let mut bulk = BulkThread::enter();
-        let remaining = published.snapshot.range(&self.keyspace, self.keys.clone());
+        let remaining = published.snapshot.range(keyspace, self.keys.clone());
         let min_keys = probes::threshold("store: keys for which a purge compacts", 4, MIN_COMPACTED_KEYS);
         remaining.inspect(|_| bulk.step(&self.priority)).nth(min_keys.max(entries / DELETE_COST)).is_some()
     }
@@ -387,6 +393,29 @@ mod tests {
         let store = open()?;
         let space = store.space("main")?;
         assert_eq!(keys(&store.begin(TxnOptions::default()), &space)?, [key(4, 0), key(5, 4000), key(6, 0)]);
+        Ok(())
+    }
+
+    #[tokio::test]
+    async fn purge_leaves_other_fragments_in_the_caches() -> Result<(), Box<dyn std::error::Error>> {
+        let dir = tempfile::tempdir()?;
+        let store = Store::open(dir.path(), StoreOptions { disk_reserve: 0, ..StoreOptions::default() })?;
+        let space = store.space("main")?;
+        write(&store, &space, (0..8000).map(|row| key(5, row)).chain([key(6, 4500)])).await?;
+        for fragment in [5, 6] {
+            let view = store.view(space.clone());
+            assert!(view.get(&key(fragment, 4500))?.is_some());
+            assert_eq!(view.scan_prefix(&key(fragment, 4500), false).count(), 1);
+        }
+        store.purge_fragment(&space, 5, 0).await?;
+        let snapshots = &store.shared.snapshots;
+        for (fragment, is_cached) in [(5, false), (6, true)] {
+            let first = key(fragment, 4500);
+            let row = snapshots.row_cache.get_or_read(space.index, &first, store.timestamp(), || Ok(None))?;
+            let mut span = first..key(fragment, 4501);
+            let range = snapshots.range_cache.read(space.index, &mut span, false, store.timestamp());
+            assert_eq!([row.is_some(), range.is_some()], [is_cached; 2], "{fragment}");
+        }
         Ok(())
     }
 

@@ -147,16 +147,7 @@ impl RowCache {
         entries.into_iter().flatten().for_each(|entry| prefetch_value(&entry.value));
     }
 
-    /// Invalidates all entries, because any key may have changed at `timestamp`.
-    pub(super) fn clear(&self, timestamp: u64) {
-        for shard in &self.shards {
-            let mut shard = shard.lock();
-            shard.changed_at = shard.changed_at.max(timestamp);
-            shard.is_stale = true;
-        }
-    }
-
-    /// Like [`RowCache::clear`], for the entries of some fragments.
+    /// Invalidates the entries of some fragments, because any of their keys may have changed at `timestamp`.
     pub(super) fn invalidate(&self, fragments: &Arc<FragmentRanges>, timestamp: u64) {
         for shard in &self.shards {
             let mut shard = shard.lock();
@@ -266,7 +257,7 @@ mod tests {
             assert!(read(key)?.is_some() && cache.bytes() <= CAPACITY);
         }
         assert!(cached(9999)?.is_some());
-        cache.clear(2);
+        cache.invalidate(&Arc::new(FragmentRanges::of_key(0, &9999_u32.to_be_bytes())), 2);
         assert!(cached(9999)?.is_none());
         assert!(read(9999)?.is_some() && cached(9999)?.is_none());
         Ok(())

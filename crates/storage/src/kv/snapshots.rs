@@ -47,10 +47,10 @@ impl Snapshots {
         }
     }
 
-    /// Empties the row and range caches, because any key may have changed at `timestamp`.
-    pub(super) fn clear_caches(&self, timestamp: u64) {
-        self.row_cache.clear(timestamp);
-        self.range_cache.clear(timestamp);
+    /// Removes fragments from the row and range caches, because any of their keys may have changed at `timestamp`.
+    pub(super) fn invalidate_caches(&self, fragments: FragmentRanges, timestamp: u64) {
+        self.range_cache.invalidate(&fragments, timestamp);
+        self.row_cache.invalidate(&Arc::new(fragments), timestamp);
     }
 
     /// Returns true if the values of all published commits after `timestamp` store the timestamps of those commits.
@@ -58,12 +58,10 @@ impl Snapshots {
         self.last_ingestion.load(Ordering::SeqCst) <= timestamp
     }
 
-    /// Records an ingestion before it is published. Any key of its fragments may have changed at `timestamp`, so they
-    /// leave the row and range caches.
+    /// Records an ingestion before it is published.
     pub(super) fn record_ingestion(&self, fragments: FragmentRanges, timestamp: u64) {
         self.last_ingestion.fetch_max(timestamp, Ordering::SeqCst);
-        self.range_cache.invalidate(&fragments, timestamp);
-        self.row_cache.invalidate(&Arc::new(fragments), timestamp);
+        self.invalidate_caches(fragments, timestamp);
     }
 
     /// Takes a snapshot that contains the commits up to `timestamp`.
