@@ -28,10 +28,13 @@ use fjall::util::prefix_to_range;
 use fjall::{AbstractTree as _, Readable as _, Slice};
 use std::ops::Bound;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// The number of keys that a purge deletes per commit.
 const CHUNK_KEYS: usize = 2_000;
+
+/// The same number while short work is running, whose commits wait for those of the purge.
+const SMALL_CHUNK_KEYS: usize = 500;
 
 /// The number of rows from which deleting them one by one costs more than a flush, however small they are.
 const MIN_LARGE_ROWS: u64 = 50_000;
@@ -78,12 +81,12 @@ impl Store {
         let rows = fragment_of(prefix).map_or(0, |fragment| self.fragment_size(space, fragment).rows);
         if rows >= min_large_rows()
             && let (_, Bound::Excluded(end)) = prefix_to_range(prefix)
-            && purge.next_keys().await?.len() == chunk_keys()
+            && purge.next_keys(chunk_keys()).await?.len() == chunk_keys()
         {
             purge.drop_files(end).await?;
         }
         loop {
-            let started_at = tokio::time::Instant::now();
+            let started_at = Instant::now();
             if !purge.delete_chunk().await? {
                 return Ok(purge.deleted);
             }
@@ -168,7 +171,7 @@ impl<'a> Purge<'a> {
         self.store.begin(TxnOptions { synchronous_commit: false, epoch: self.epoch, ..TxnOptions::default() })
     }
 
-    async fn next_keys(&self) -> Result<Vec<Slice>> {
+    async fn next_keys(&self, max_keys: usize) -> Result<Vec<Slice>> {
         let txn = self.begin();
         let space = self.space.clone();
         let from = self.from.clone();
@@ -178,7 +181,7 @@ impl<'a> Purge<'a> {
         let read = move || -> Result<Vec<Slice>> {
             let mut keys = Vec::new();
             let mut bulk = BulkThread::enter();
-            for key in txn.keys_from(&space, from).take(chunk_keys()) {
+            for key in txn.keys_from(&space, from).take(max_keys) {
                 let key = key?;
                 if !key.starts_with(&prefix) {
                     break;
@@ -203,7 +206,8 @@ impl<'a> Purge<'a> {
     async fn delete_chunk(&mut self) -> Result<bool> {
         let txn = self.begin();
         let before = self.deleted;
-        for key in self.next_keys().await? {
+        let max_keys = if atoll_scheduler::has_short_work(Instant::now()) { SMALL_CHUNK_KEYS } else { chunk_keys() };
+        for key in self.next_keys(max_keys).await? {
             txn.delete(self.space, &key)?;
             self.from = Bound::Excluded(key);
             self.deleted += 1;
@@ -217,7 +221,7 @@ impl<'a> Purge<'a> {
         txn.commit().await?;
         // Its snapshot would keep the inputs of the compaction on disk.
         drop(txn);
-        if self.deleted - before == chunk_keys() as u64 {
+        if self.deleted - before == max_keys as u64 {
             self.wait_for_compaction().await?;
         }
         Ok(self.deleted > before)
@@ -269,9 +273,15 @@ impl<'a> Purge<'a> {
     async fn finish(mut self) -> Result<u64> {
         // Dropping a file with tombstones could uncover keys that this purge has passed.
         let _guard = self.store.purge_locks.of(self.prefix).read_owned().await;
+        let mut started_at = Instant::now();
         while self.delete_chunk().await? {
-            // Let other tasks on this thread run.
-            tokio::task::yield_now().await;
+            if self.priority.is_low() {
+                atoll_scheduler::pace(started_at.elapsed()).await;
+            } else {
+                // Others wait for this purge, so it only lets the tasks on this thread run.
+                tokio::task::yield_now().await;
+            }
+            started_at = Instant::now();
         }
         // A column segment may have been built meanwhile.
         self.store.tracker().abandon_prefix(self.space.index, self.prefix);
