@@ -79,8 +79,8 @@ impl KeySorter {
         slice.keys.push((key, row_bytes));
     }
 
-    /// Returns true if a slice has reached `limit`, or the keys have used up their memory. Sites can get unequal shares,
-    /// so the largest slice may exceed the limit on rows until the others are large enough to be ingested.
+    /// Returns true if a slice has reached `limit`, or the keys have used up their memory. Sites can get unequal
+    /// shares, so the largest slice may exceed the limit on rows until the others are large enough to be ingested.
     pub(super) fn is_full(&self, limit: SliceSize) -> bool {
         let sizes = || self.slices.values().map(|slice| slice.size);
         let most_rows = sizes().map(|size| size.rows).max().unwrap_or(0);
