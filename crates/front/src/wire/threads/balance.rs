@@ -1,7 +1,7 @@
 //! Decides which connections migrate between threads, without I/O.
 //!
 //! A read from the disk blocks its thread, so it counts as load. With one thread for each core, the disk would get only
-//! that many requests at a time, and each would delay the other connections of its thread. A thread that mostly waits
+//! that many requests at a time, and each would delay the other connections of its thread. A thread that often waits
 //! for the disk therefore also sends connections to *spare* threads, which return them when the reads have ended.
 
 /// Load above which a thread migrates connections to another. Statements queue long before a thread is saturated.
@@ -13,10 +13,11 @@ const CONSOLIDATION_THRESHOLD: u32 = 300;
 /// Load below which a thread counts as idle.
 const IDLE_THRESHOLD: u32 = 20;
 
-/// The percentage of a thread's load that must be waits for the disk before it uses spare threads.
-const DISK_PERCENT_TO_SPREAD: u32 = 33;
+/// The percentage of a thread's load that must be waits for the disk before it uses spare threads. A core is idle for
+/// that part of the time, which already costs more than the switches between further threads.
+const DISK_PERCENT_TO_SPREAD: u32 = 12;
 /// The percentage below which a spare thread returns its connections.
-const DISK_PERCENT_TO_RETURN: u32 = 10;
+const DISK_PERCENT_TO_RETURN: u32 = 4;
 
 /// The count of a migration that takes all connections that are active in the next tick.
 pub(super) const ALL_ACTIVE: usize = usize::MAX;
@@ -151,9 +152,10 @@ mod tests {
     fn spare_threads_have_connections_only_while_they_read_the_disk() {
         assert_eq!(plan(&[(1000, 100), (950, 100), (0, 0)], 2, 0, 8), None);
         assert_eq!(plan(&[(1000, 900), (950, 900), (0, 0)], 2, 0, 8), Some((2, 4, 500)));
+        assert_eq!(plan(&[(1000, 250), (950, 250), (0, 0)], 2, 0, 8), Some((2, 4, 500)));
         assert_eq!(plan(&[(1000, 900), (0, 0), (0, 0)], 2, 0, 8), Some((1, 4, 500)));
         assert_eq!(plan(&[(700, 100), (600, 100), (500, 100)], 2, 2, 2), None);
-        assert_eq!(plan(&[(700, 0), (600, 0), (500, 40)], 2, 2, 2), Some((1, ALL_ACTIVE, 500)));
+        assert_eq!(plan(&[(700, 0), (600, 0), (500, 10)], 2, 2, 2), Some((1, ALL_ACTIVE, 500)));
     }
 
     #[test]
