@@ -83,7 +83,7 @@ impl Space {
         delay.inspect(|_| probes::rare("store: a writer is slowed for a crowded tree"))
     }
 
-    /// Returns true if a large commit would have to wait for a compaction. Its flush adds a run.
+    /// Returns true if a large commit would have to wait for a compaction. Its flush may add a run.
     pub fn is_crowded(&self) -> bool {
         self.count_level_0_runs() >= MAX_L0_RUNS_FOR_INGESTION
     }

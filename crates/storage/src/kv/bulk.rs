@@ -20,8 +20,8 @@
 //! | Without a committed version | The first and last key on a site | Deletes the values with the stamp in that range |
 //! | All others | Only the stamp | Restores the previous values from the undo log |
 //!
-//! A range can span most of a tree, so recovery reads only the SSTables that are at least as new as the build. Its
-//! sequence number is older than the intent records, and has a record of its own, which releases up to 0.5 ignore.
+//! A range can span most of a tree, so recovery reads only the SSTables that reach the build's sequence number.
+//! That is older than the intent records, and has a record of its own, which releases up to 0.5 ignore.
 //!
 //! Tests: `killed_loads_are_atomic`, `interrupted_commit_is_undone`, `recovery_skips_the_tables_before_the_build`.
 

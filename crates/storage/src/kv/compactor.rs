@@ -2,7 +2,7 @@
 //! ingestion. They may also keep choosing a deeper level, so a writer that only waited for room in level 0 could wait
 //! forever.
 //!
-//! Each tree that needs it gets a thread, which ends when the tree has no compaction debt.
+//! Each tree that needs it gets a thread, which ends when no compaction of the tree is due.
 //! [`Levels`] chooses the steps.
 //!
 //! Invariant: a compaction here keeps what open snapshots read. Test: `crowded_level_0_is_compacted_without_workers`.

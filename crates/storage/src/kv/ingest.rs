@@ -1,11 +1,11 @@
 //! Builds an [`Ingestion`] on threads of its own, while the committer serves others.
 //!
-//! The entries get a sequence number that is taken when the build starts. The memtables are flushed up to that number
-//! meanwhile. The files can then join their trees at any later moment, without another flush:
+//! The entries can get a sequence number that is taken when the build starts. The memtables are flushed up to that
+//! number meanwhile. The files can then join their trees at any later moment, without another flush:
 //!
 //! - All older versions of their keys are in SSTables, which a read searches after the new ones.
 //! - Recovery replays the journal from a tree's highest number in an SSTable, and needs nothing below this one.
-//! - Later commits have higher numbers, but write other keys, because the transaction holds its locks.
+//! - Commits that overtake the build write other keys, because the transaction holds its locks.
 //!
 //! If no key has a recent version, an [earlier number](super::numbering) has the same effect without the flush.
 //!
@@ -117,7 +117,7 @@ impl Builder {
     }
 
     fn build(&self, before: Arc<Published>) -> Result<Built, BuildFailure> {
-        // The flush adds a run too.
+        // A flush would add a run too.
         self.trees().try_for_each(|tree| self.wait_for_level_0(tree))?;
         delay_point("store: before a build takes its sequence number");
         let (seqnos, flushes) = self.number_parts(&before)?;

@@ -116,8 +116,8 @@ impl Ingestion {
         self.parts.iter().map(bytes).sum()
     }
 
-    /// Records the writes of a commit that overtakes this one. The files would not replace them, because their sequence
-    /// number is older. Only writers without locks can cause that.
+    /// Records the writes of a commit that overtakes this one. The files may not replace them, because their sequence
+    /// number is no newer. Only writers without locks can cause that.
     pub(super) fn record_commit(&self, written: &[SiteWriteSet]) {
         if share_key(&self.parts, written) {
             self.is_overwritten.store(true, Ordering::Relaxed);

@@ -4,11 +4,12 @@
 //! index build or a copy would cause that for every few of its chunks. Without the flushes, its ascending chunks form
 //! one run in level 0, which can wait until it is worth a compaction.
 //!
-//! The number is the highest that the tree's SSTables have already. Recovery then replays the same part of the journal
-//! as before.
+//! The number is the last one before the tree's unflushed commits. Recovery replays the journal from the highest number
+//! in an SSTable, so it then replays exactly those commits. The highest number that is there already would not do: a
+//! compaction may have dropped later tombstones, and their replay would delete the new keys.
 //!
-//! Invariant: all earlier versions of the keys are in SSTables, and have lower numbers.
-//! Tests: `keys_with_recent_versions_need_a_flush`, `ascending_chunks_share_a_run_and_survive_a_restart`.
+//! Invariant: all earlier writes of the keys have been flushed, and have lower numbers.
+//! Tests: `keys_with_recent_versions_need_a_flush`, `compacted_deletes_are_not_replayed_over_a_load`.
 
 use super::keys::KeyBounds;
 use super::site_writes::SiteWriteSet;
@@ -21,6 +22,9 @@ use std::ops::Bound;
 /// The most entries of the tree that are compared with the keys of a build.
 const MAX_COMPARED_ENTRIES: usize = 16_384;
 
+/// The most entries of a memtable that are searched for its first commit. A larger one is worth its flush.
+const MAX_MEMTABLE_ENTRIES: usize = 65_536;
+
 /// Returns the number for a part, or `None` if it needs a flush. `before` must have all commits of its keys.
 pub(super) fn without_flush(part: &SiteWriteSet, before: &Published) -> Option<SeqNo> {
     // Each build with deletes writes the anchor, which must not get a number twice.
@@ -28,7 +32,7 @@ pub(super) fn without_flush(part: &SiteWriteSet, before: &Published) -> Option<S
         return None;
     }
     let sources = before.trees.sources(&part.space)?;
-    let seqno = sources.iter().filter_map(Source::highest_flushed_seqno).max()?;
+    let seqno = first_unflushed_seqno(sources, before)?.checked_sub(1)?;
     let keys = bounds_of(part)?;
     let max_entries = probes::threshold("store: entries compared to avoid a flush", 4, MAX_COMPARED_ENTRIES);
     let entries = sources.iter().flat_map(|source| source.since(seqno).read(&keys, false));
@@ -40,6 +44,19 @@ pub(super) fn without_flush(part: &SiteWriteSet, before: &Published) -> Option<S
         }
     }
     Some(seqno)
+}
+
+/// Returns the lowest number in the memtables, or else one that no later commit precedes.
+fn first_unflushed_seqno(sources: &[Source], before: &Published) -> Option<SeqNo> {
+    let mut first = before.snapshot.seqno();
+    for source in sources {
+        let Source::Memtable(memtable) = source else { continue };
+        if memtable.len() > MAX_MEMTABLE_ENTRIES {
+            return None;
+        }
+        first = memtable.items.iter().map(|entry| entry.key().seqno).fold(first, SeqNo::min);
+    }
+    Some(first)
 }
 
 /// Returns the range from the first to the last key of a part, unless it is empty or unreadable.
@@ -115,9 +132,9 @@ mod tests {
     async fn keys_with_recent_versions_need_a_flush() -> TestResult {
         let dir = tempfile::tempdir()?;
         let (store, space) = open(dir.path())?;
-        put(&store, &space, 1..100, b"first").await?;
-        // The earlier version has the number that could otherwise be used again.
         put(&store, &space, 200..201, b"journaled").await?;
+        assert!(!put(&store, &space, 1..100, b"first").await?);
+        // The earlier version has the number that could otherwise be used again.
         assert!(put(&store, &space, 10..30, b"second").await?);
         // The earlier version is in the memtable.
         put(&store, &space, 45..46, b"journaled").await?;
@@ -134,6 +151,33 @@ mod tests {
         drop((space, store));
         let (store, space) = open(dir.path())?;
         for (key, expected) in [(5, "first"), (10, "second"), (45, "third"), (75, "fourth"), (200, "journaled")] {
+            assert_eq!(get(&store, &space, key)?, expected.as_bytes());
+        }
+        Ok(())
+    }
+
+    #[tokio::test]
+    async fn compacted_deletes_are_not_replayed_over_a_load() -> TestResult {
+        let dir = tempfile::tempdir()?;
+        let (store, space) = open(dir.path())?;
+        put(&store, &space, 200..201, b"kept").await?;
+        for key in 10..30 {
+            put(&store, &space, key..key + 1, b"deleted").await?;
+            let txn = store.begin(TxnOptions::default());
+            txn.delete(&space, &[key])?;
+            txn.commit().await?;
+        }
+        space.keyspace.rotate_memtable_and_wait()?;
+        put(&store, &space, 201..202, b"journaled").await?;
+        store.shared.metadata.rotate_memtable_and_wait()?;
+        space.keyspace.major_compact()?;
+        assert_eq!(space.keyspace.tree.tombstone_count(), 0);
+        put(&store, &space, 202..203, b"journaled").await?;
+        assert!(!put(&store, &space, 10..30, b"loaded").await?);
+        drop((space, store));
+
+        let (store, space) = open(dir.path())?;
+        for (key, expected) in [(10, "loaded"), (29, "loaded"), (200, "kept"), (201, "journaled"), (202, "journaled")] {
             assert_eq!(get(&store, &space, key)?, expected.as_bytes());
         }
         Ok(())

@@ -45,14 +45,6 @@ impl Source {
         }
     }
 
-    /// Returns the highest sequence number in its SSTables.
-    pub(super) fn highest_flushed_seqno(&self) -> Option<SeqNo> {
-        match self {
-            Source::Memtable(_) => None,
-            Source::Run(tables) => tables.iter().map(Table::get_highest_seqno).max(),
-        }
-    }
-
     /// Omits the SSTables in which all sequence numbers are below `seqno`.
     pub(super) fn since(&self, seqno: SeqNo) -> Source {
         match self {
