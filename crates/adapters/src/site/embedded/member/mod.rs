@@ -122,7 +122,12 @@ impl Member {
 
     /// Returns at least one batch. Blocks the calling thread.
     fn read(&self, first: u64, last: u64) -> Result<Vec<Bytes>> {
-        let max_bytes = probes::threshold("member: bytes of a read from the log", 64, TRANSFER_BYTES);
+        self.read_up_to(first, last, TRANSFER_BYTES)
+    }
+
+    /// Like [`Member::read`], but ends at about `max_bytes`.
+    fn read_up_to(&self, first: u64, last: u64, max_bytes: usize) -> Result<Vec<Bytes>> {
+        let max_bytes = probes::threshold("member: bytes of a read from the log", 64, max_bytes);
         let batches = self.store.log().read(self.id, first, last, max_bytes);
         let batches = batches.map_err(|error| self.store.report_damage(error))?;
         if batches.is_empty() { Err(mismatch_error(&format!("batch {first} is missing"))) } else { Ok(batches) }

@@ -6,9 +6,14 @@
 use super::{Member, mismatch_error};
 use atoll_model::{FragmentId, Result};
 use atoll_ports::group::{Applied, LogEntry, LoggedCommit, Pieces, TRANSFER_BYTES};
+use atoll_ports::scheduler;
 use atoll_ports::site::PreparedName;
 use bytes::Bytes;
 use std::collections::HashMap;
+use std::time::Instant;
+
+/// The size of a step while short work is running. The commits of the groups that this node leads wait for it.
+const SMALL_STEP_BYTES: usize = 256 << 10;
 
 /// The effect of consecutive batches.
 #[derive(Default)]
@@ -23,7 +28,8 @@ impl Step {
     /// Reads at least the batch `first`. Blocks the calling thread.
     pub(super) fn read(member: &Member, first: u64, last: u64) -> Result<Step> {
         let mut reader = Reader { member, prepared: HashMap::new(), earlier_bytes: 0 };
-        let batches = member.read(first, last)?;
+        let max_bytes = if scheduler::has_short_work(Instant::now()) { SMALL_STEP_BYTES } else { TRANSFER_BYTES };
+        let batches = member.read_up_to(first, last, max_bytes)?;
         let mut step = reader.decode(first, &batches[0])?;
         if step.must_be_alone() {
             return Ok(step);
