@@ -63,16 +63,25 @@ impl ComputedBinder<'_> {
         let predicate = definition.predicate.as_deref().map(parse_expression).transpose()?;
         let keys = definition.keys.iter().enumerate().map(|(nth, key)| self.key(index, nth, key));
         let conditions = match predicate.as_ref().map(|own| &own.kind) {
-            Some(ExprKind::And(operands)) => operands.len(),
-            _ => 1,
+            Some(ExprKind::And(operands)) => operands.as_slice(),
+            _ => predicate.as_slice(),
         };
-        let has_all_rows = self.table.partition_member(&index.name).is_some_and(|own| own.guards == conditions)
-            && self.table.applies_to(&index.name, self.table.fragments.position_of(&self.row.name));
+        let fragment = self.table.fragments.position_of(&self.row.name);
+        let has_all_rows = self.table.partition_member(&index.name).is_some_and(|own| own.guards == conditions.len())
+            && self.table.applies_to(&index.name, fragment);
+        let bind = |syntax: &Expr| self.expression(syntax, RowUsage::IndexPredicate);
+        let predicate = predicate.as_ref().map(bind).transpose()?;
+        let scan_predicate = match fragment.map_or(0, |position| self.table.satisfied_guards(index, position)) {
+            0 => predicate.clone(),
+            guards if guards == conditions.len() => None,
+            guards => Some(bind(&build::and(conditions.iter().skip(guards).cloned()))?),
+        };
         Ok(ComputedIndex {
             has_all_rows,
             name: index.name.as_str().into(),
             keys: keys.collect::<Result<_>>()?,
-            predicate: predicate.map(|syntax| self.expression(&syntax, RowUsage::IndexPredicate)).transpose()?,
+            predicate,
+            scan_predicate,
             member: self.number(index, HiddenValue::Member).filter(|_| !index.invalid),
             is_exclusion: definition.is_exclusion(),
             is_deferred: definition.deferral == Deferral::Deferred,

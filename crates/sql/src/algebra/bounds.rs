@@ -204,7 +204,7 @@ pub fn index_bounds<'a>(scan: &Scan, conditions: &[&'a Expr], parameters: &[Datu
     let parts = conditions.iter().filter(|_| scan.identifies_rows).flat_map(|condition| condition.conjuncts());
     found.extend(parts.filter_map(|part| finder.bound(part)));
     for index in &scan.table.computed.indexes {
-        if index.predicate.as_ref().is_some_and(|predicate| !prover.implies(conditions, predicate)) {
+        if index.scan_predicate.as_ref().is_some_and(|predicate| !prover.implies(conditions, predicate)) {
             continue;
         }
         found.extend(index.member.map(|column| Bound::derived(column, BoundKind::Is(true))));

@@ -51,7 +51,11 @@ pub struct ComputedIndex {
     pub keys: Vec<ComputedKey>,
     /// The condition for a row to be in the index.
     pub predicate: Option<Expr>,
-    /// True if every row of the relation satisfies the predicate, because that consists of its partition bounds.
+    /// The part of the predicate that the conditions of a scan must imply. If the relation is a partition, it omits the
+    /// bounds that all its rows satisfy.
+    pub scan_predicate: Option<Expr>,
+    /// True if the predicate consists of the relation's partition bounds, so that ON CONFLICT need not repeat it. Scans
+    /// must not rely on this, because a collation can put a row of the partition outside these bounds.
     pub has_all_rows: bool,
     /// The number of a value that is true for the rows in the index, if a scan must request them.
     pub member: Option<usize>,

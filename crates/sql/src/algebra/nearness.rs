@@ -55,7 +55,7 @@ impl<'a> Nearness<'a> {
             })
         };
         let found = on_side(0).or_else(|| on_side(1))?;
-        index.predicate.as_ref().is_none_or(|predicate| prover.implies(conditions, predicate)).then_some(found)
+        index.scan_predicate.as_ref().is_none_or(|predicate| prover.implies(conditions, predicate)).then_some(found)
     }
 
     /// Returns the value from which the distance is measured.
@@ -99,7 +99,7 @@ impl<'a> VectorNearness<'a> {
                     .keys
                     .iter()
                     .any(|key| key.search == KeySearch::Graph(column) && prover.is_same(&key.expr, operand))
-                    && index.predicate.as_ref().is_none_or(|predicate| prover.implies(conditions, predicate))
+                    && index.scan_predicate.as_ref().is_none_or(|predicate| prover.implies(conditions, predicate))
             }),
         };
         let mut sides = [(left, right), (right, left)].into_iter();

@@ -263,7 +263,7 @@ impl Estimator<'_> {
         for bound in bounds {
             let mut indexes = scan.table.computed.indexes.iter();
             if let Some(index) = indexes.find(|index| index.member == Some(bound.column)) {
-                let predicate = index.predicate.as_ref().filter(|_| !index.has_all_rows);
+                let predicate = index.scan_predicate.as_ref();
                 share *= predicate.map_or(1.0, |predicate| self.predicate_selectivity(scan, predicate));
                 continue;
             }

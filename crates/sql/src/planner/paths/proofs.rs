@@ -23,7 +23,7 @@ pub fn proofs(root: &Relation, parameters: &[Datum]) -> u64 {
         // An index that serves only an order has no bound.
         let prover = Prover { row: &scan.columns, parameters };
         for index in scan.table.computed.indexes.iter().filter(|index| index.member.is_none()) {
-            index.predicate.as_ref().map(|predicate| prover.implies(&conditions, predicate)).hash(&mut hasher);
+            index.scan_predicate.as_ref().map(|predicate| prover.implies(&conditions, predicate)).hash(&mut hasher);
         }
     }
     hasher.finish()
@@ -55,7 +55,7 @@ fn depends_on_parameters(scan: &Scan, conditions: &[&Expr]) -> bool {
     };
     let mut indexes = scan.table.computed.indexes.iter();
     indexes.any(|index| {
-        index.predicate.as_ref().is_some_and(may_prove) || index.keys.iter().any(|key| may_match(&key.expr))
+        index.scan_predicate.as_ref().is_some_and(may_prove) || index.keys.iter().any(|key| may_match(&key.expr))
     }) || algebra::index_bounds(scan, &conjuncts, &[]).iter().any(|bound| pattern_parameter(&bound.kind).is_some())
 }
 

@@ -144,8 +144,7 @@ impl<'r> Reader<'r> {
         let table = &*self.scan.table;
         let index = &table.indexes[position];
         let reading = self.estimate(index, IndexRead { index: position, equalities: 1, has_range: false }, 1.0, &[]);
-        let partial = table.computed.index(&index.name).filter(|own| !own.has_all_rows);
-        let predicate = partial.and_then(|own| own.predicate.as_ref());
+        let predicate = table.computed.index(&index.name).and_then(|own| own.scan_predicate.as_ref());
         let share = predicate.map_or(1.0, |own| self.p.estimator.predicate_selectivity(self.scan, own));
         Reading { share: reading.share * share, ..reading }
     }
@@ -160,7 +159,7 @@ impl<'r> Reader<'r> {
         let finds_one_row = index.is_unique
             && read.equalities == index.keys.len()
             && !used.iter().any(|bound| matches!(bound.kind, BoundKind::IsNull));
-        let has_predicate = || table.computed.index(&index.name).is_some_and(|own| own.predicate.is_some());
+        let has_predicate = || table.computed.index(&index.name).is_some_and(|own| own.scan_predicate.is_some());
         let share = match index.kind {
             _ if finds_one_row => ranges / self.table_rows,
             IndexKind::Inverted if has_predicate() => self.share(used).min(MAX_TERM_SHARE) * self.fragment_share,
@@ -224,8 +223,7 @@ impl<'r> Reader<'r> {
     /// Returns true if a B-tree omits some of the rows.
     pub fn is_partial(&self, index: &Index) -> bool {
         let mut computed = self.scan.table.computed.indexes.iter();
-        index.member.is_some()
-            && computed.any(|own| own.member == index.member && own.predicate.is_some() && !own.has_all_rows)
+        index.member.is_some() && computed.any(|own| own.member == index.member && own.scan_predicate.is_some())
     }
 
     /// Returns the cost of finding a row by its primary key.

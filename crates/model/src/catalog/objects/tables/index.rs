@@ -1,8 +1,8 @@
 //! Relates the stored indexes of a table to their declarations.
 
 use crate::{
-    CollatedOrder, ColumnId, Deferral, FragmentBounds, HiddenValue, Index, IndexDefinition, IndexId, IndexKey,
-    KeyEncoding, KeySource, NewIndex, SqlType, Table, Value,
+    CollatedOrder, ColumnId, Deferral, FragmentBounds, Fragmentation, HiddenValue, Index, IndexDefinition, IndexId,
+    IndexKey, KeyEncoding, KeySource, NewIndex, SqlType, Table, Value,
 };
 use std::borrow::Cow;
 use std::ops::Range;
@@ -111,24 +111,39 @@ impl Table {
     /// Returns the positions of the fragments of the partition that owns an index, if its guards are *exact*: they hold
     /// for no row of another partition, including one that is attached later.
     pub fn guarded_fragments(&self, index: &Index) -> Option<Range<usize>> {
-        let member = self.partition_member(&index.name).filter(|member| member.guards > 0)?;
+        let member = self.partition_member(&index.name)?;
         let partition = self.fragments.position_of(&member.fragment)?;
-        let is_exact = !self.fragments.are_salted()
-            && self.fragments.ancestors(partition).all(|position| self.has_exact_guards(position));
+        // The guards of a default partition change with its siblings.
+        let is_exact = self.satisfied_guards(index, partition) > 0 && !self.is_in_default_partition(&member.fragment);
         is_exact.then(|| self.fragments.subtree(partition))
     }
 
+    /// Returns the number of an index's guards if all rows of a fragment are known to satisfy them, and otherwise 0.
+    ///
+    /// That stays true for a default partition, because its guards are renewed together with its siblings.
+    pub fn satisfied_guards(&self, index: &Index, fragment: usize) -> usize {
+        let Some(member) = self.partition_member(&index.name) else { return 0 };
+        let Some(partition) = self.fragments.position_of(&member.fragment) else { return 0 };
+        let are_satisfied = self.fragments.subtree(partition).contains(&fragment)
+            && !self.fragments.are_salted()
+            && self.fragments.ancestors(partition).all(|position| self.guards_match_placement(position));
+        if are_satisfied { member.guards } else { 0 }
+    }
+
     /// Returns true if SQL is known to compare the key of a partition with its bounds as the placement of rows does.
-    fn has_exact_guards(&self, partition: usize) -> bool {
-        let is_list = match self.fragments[partition].bounds.own() {
+    fn guards_match_placement(&self, partition: usize) -> bool {
+        let key = self.partition_key(self.fragments.parent(partition));
+        let bounds = self.fragments[partition].bounds.own();
+        let is_list = match bounds {
             FragmentBounds::List(_) => true,
             FragmentBounds::Range { .. } => false,
-            // The guards of a default partition change with its siblings.
+            FragmentBounds::Default => matches!(key, Fragmentation::List(_)),
             _ => return false,
         };
-        let key = self.partition_key(self.fragments.parent(partition));
         self.key_positions_of(key).into_iter().map(|position| &self.columns[position]).all(|column| {
             let compares_alike = match &column.ty {
+                // An earlier release has placed `bpchar` expressions with their trailing spaces, which guards ignore.
+                SqlType::Text if column.hidden && *bounds == FragmentBounds::Default => false,
                 // The database's collation can order strings differently, but is deterministic.
                 SqlType::Text | SqlType::Varchar(_) => is_list && column.collation.is_none(),
                 SqlType::Bool | SqlType::Uuid => true,

@@ -6,6 +6,7 @@
 mod concurrency;
 mod joins;
 mod large_inputs;
+mod partition_indexes;
 mod paths;
 mod repeated_scans;
 
