@@ -55,7 +55,7 @@ pub struct ComputedIndex {
     /// bounds that all its rows satisfy.
     pub scan_predicate: Option<Expr>,
     /// True if the predicate consists of the relation's partition bounds, so that ON CONFLICT need not repeat it. Scans
-    /// must not rely on this, because a collation can put a row of the partition outside these bounds.
+    /// must not rely on this, because for some types of keys a row of the partition can fail the predicate.
     pub has_all_rows: bool,
     /// The number of a value that is true for the rows in the index, if a scan must request them.
     pub member: Option<usize>,

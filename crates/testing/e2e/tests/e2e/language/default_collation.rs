@@ -106,3 +106,37 @@ fn libc_locale_ignores_spaces_and_rejects_bytewise_ranges() {
         assert_eq!(expect_sql_error(&mut connect(&server), &format!("CREATE DATABASE d {options}")).0, state);
     }
 }
+
+#[test]
+fn constraints_of_a_range_of_strings_apply_to_exactly_its_rows() {
+    let server = Atoll::start();
+    let mut client = create_database(&server, GERMAN);
+    // These keys would compare with their bounds in another order than the one that places rows.
+    for sql in [
+        "CREATE TABLE parts (k text) PARTITION BY RANGE (k)",
+        "CREATE TABLE parts (k char(5)) PARTITION BY RANGE (k)",
+        "CREATE TABLE parts (k text) PARTITION BY RANGE (lower(k))",
+        "CREATE TABLE parts (k text COLLATE \"de-x-icu\") PARTITION BY RANGE (k)",
+    ] {
+        assert_eq!(expect_sql_error(&mut client, sql).0, "0A000", "{sql}");
+    }
+    for sql in [
+        "CREATE TABLE parts (k text COLLATE \"C\", v int) PARTITION BY RANGE (k)",
+        "CREATE TABLE capitals PARTITION OF parts FOR VALUES FROM ('A') TO ('b')",
+        "CREATE TABLE rest PARTITION OF parts DEFAULT",
+        "ALTER TABLE capitals ADD CHECK (v > 0)",
+        "ALTER TABLE capitals ALTER v SET NOT NULL",
+        "ALTER TABLE capitals ADD UNIQUE (v)",
+        "ALTER TABLE rest ADD CHECK (v < 5)",
+    ] {
+        run(&mut client, sql);
+    }
+    // In German, Äpfel is within the bounds and Zebra is not.
+    run(&mut client, "INSERT INTO parts VALUES ('Ast', 7), ('Zebra', 8), ('Äpfel', 0), ('Äpfel', 0), ('Äpfel', NULL)");
+    assert_eq!(rows(&mut client, "SELECT k FROM capitals ORDER BY v"), ["Ast", "Zebra"]);
+    for (row, state) in
+        [("'Zebra', 0", "23514"), ("'Zebra', NULL", "23502"), ("'Zebra', 7", "23505"), ("'Äpfel', 9", "23514")]
+    {
+        assert_eq!(expect_sql_error(&mut client, &format!("INSERT INTO parts VALUES ({row})")).0, state, "{row}");
+    }
+}

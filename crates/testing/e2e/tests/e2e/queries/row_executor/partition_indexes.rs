@@ -161,12 +161,12 @@ fn a_default_partition_uses_its_indexes_while_siblings_come_and_go() {
 }
 
 #[test]
-fn a_range_of_strings_keeps_the_rows_that_its_collation_puts_outside_the_bounds() {
+fn an_index_of_a_range_of_strings_has_all_its_rows_in_a_database_with_a_locale() {
     let atoll = Atoll::start();
     run(&mut connect(&atoll), "CREATE DATABASE english TEMPLATE template0 LOCALE_PROVIDER icu ICU_LOCALE 'en-US'");
     let client = &mut Client::connect(atoll.address(), atoll.user(), "english").expect("the database should exist");
     run(client, USE_ROW_EXECUTOR);
-    run(client, "CREATE TABLE t (id int PRIMARY KEY, k text, v int) PARTITION BY RANGE (k)");
+    run(client, "CREATE TABLE t (id int PRIMARY KEY, k text COLLATE \"C\", v int) PARTITION BY RANGE (k)");
     run(client, "CREATE TABLE capitals PARTITION OF t FOR VALUES FROM ('A') TO ('b')");
     run(client, "CREATE INDEX capitals_v ON capitals (v)");
     // In English, Z follows b.
