@@ -1,11 +1,14 @@
 //! Tests that DDL statements bind to the expected steps, and that the catalog accepts those steps.
 
 use super::*;
-use atoll_model::{BOOTSTRAP_ROLE, Catalog, ErrorKind, FragmentBounds, RelationName, Value};
+use atoll_model::{
+    BOOTSTRAP_ROLE, Catalog, CatalogCommand, ErrorKind, FragmentBounds, NewColumn, NewFragmentation, NewTable,
+    RelationName, SqlType, Value,
+};
 use atoll_query::access::Identity;
 use atoll_query::interrupt::Interrupt;
 use atoll_query::schema::Definitions;
-use atoll_sql::syntax::parse;
+use atoll_sql::syntax::{parse, parse_expression};
 use std::sync::Arc;
 
 pub(super) fn with_binder<T>(catalog: &Catalog, sql: &str, bind: impl FnOnce(&Binder<'_>) -> T) -> T {
@@ -67,6 +70,36 @@ fn stores_rows_under_an_initially_immediate_primary_key() {
     assert_eq!(catalog.table("parent").expect("parent").primary_key.as_deref(), Some("parent_pkey"));
     run(&mut catalog, "CREATE TABLE child (id int) WITH (colocate_with = 'parent', colocate_on = 'id')")
         .expect("the key supports co-location");
+}
+
+#[test]
+fn guards_of_inet_ranges_follow_the_placement_of_rows() -> Result<()> {
+    // Only an earlier release binds the statement that creates such a table.
+    let columns = vec![NewColumn::new("address", SqlType::Inet), NewColumn::new("n", SqlType::Int4)];
+    let new = NewTable {
+        fragmentation: NewFragmentation::Range(vec!["address".to_owned()]),
+        ..NewTable::new(RelationName::public("visit"), columns)
+    };
+    let mut catalog = Catalog::initial().apply(&CatalogCommand::CreateTable(Box::new(new)))?;
+    run(
+        &mut catalog,
+        "CREATE TABLE low PARTITION OF visit FOR VALUES FROM ('1.0.0.0') TO ('5.0.0.0');
+         ALTER TABLE low ADD CHECK (false);
+         CREATE INDEX low_n ON low (n)",
+    )?;
+    let table = catalog.table("visit").expect("the table exists");
+    assert_eq!(table.partition_member("low_n").map(|member| member.guards), Some(0));
+
+    let bounds = table.partition_bounds(table.fragments.position_of("low"));
+    for (address, is_inside) in [("1.0.0.0", true), ("10.0.0.1", true), ("5.0.0.0/8", false), ("6.0.0.1", false)] {
+        let value = Value::Text(address.to_owned());
+        assert_eq!(bounds.contains(|_| &value), is_inside, "{address}");
+        let text = table.checks[0].expression.replace("address", &format!("'{address}'::inet"));
+        let condition = parse_expression(&text)?;
+        let passes = with_binder(&catalog, &text, |binder| binder.constant(&condition, &SqlType::Bool))?;
+        assert_eq!(passes, Value::Bool(!is_inside), "{text}");
+    }
+    Ok(())
 }
 
 #[test]
@@ -278,7 +311,7 @@ fn binds_adopted_tables() {
 
 #[test]
 fn imports_foreign_schema() {
-    use atoll_model::{NewSequence, SqlType};
+    use atoll_model::NewSequence;
     use atoll_ports::site::{SiteColumn, SiteTable};
 
     let mut catalog = Catalog::initial();

@@ -9,8 +9,8 @@ use crate::ddl::names::column_names;
 use crate::ddl::table_parts::index;
 use crate::ddl::{Binder, BoundDdl, DdlStep, object, table_name, undefined_table};
 use atoll_model::{
-    Catalog, CatalogCommand, Column, Error, ErrorKind, FragmentBounds, IndexDefinition, NewIndex, ObjectId,
-    PartitionMember, RangeBound, Result, Table, TableChange, Value, choose_name, compare_bounds,
+    Catalog, CatalogCommand, Column, Error, ErrorKind, FragmentBounds, Fragmentation, IndexDefinition, NewIndex,
+    ObjectId, PartitionMember, RangeBound, Result, SqlType, Table, TableChange, Value, choose_name, compare_bounds,
 };
 use atoll_ports::session::Notice;
 use atoll_query::schema::DEFINITION_SETTINGS;
@@ -72,6 +72,8 @@ pub(super) fn add_index(
         Ok(_) if is_plain && !has_one_key => vec![],
         // Nor would they imply those of a default partition.
         Ok(_) if is_plain && table.is_in_default_partition(fragment) => vec![],
+        // Nor those that compare addresses as text.
+        Ok(_) if is_plain && has_inet_ranges(table) => vec![],
         other => other?,
     };
     let count = guards.len();
@@ -91,6 +93,11 @@ pub(super) fn add_index(
     let member = PartitionMember { name, fragment: fragment.to_owned(), guards: count, is_primary };
     bound.alter(table, TableChange::AddPartitionMember(member));
     Ok(())
+}
+
+fn has_inet_ranges(table: &Table) -> bool {
+    let ranges = table.partition_keys().filter(|key| matches!(key, Fragmentation::Range(_)));
+    ranges.flat_map(|key| table.key_positions_of(key)).any(|position| table.columns[position].ty == SqlType::Inet)
 }
 
 fn has_own_primary_key(table: &Table, fragment: &str) -> bool {
@@ -362,7 +369,7 @@ fn range_guard(catalog: &Catalog, keys: &[&Column], bound: &[RangeBound], operat
     let mut values = vec![];
     for (key, part) in keys.iter().zip(bound) {
         let RangeBound::Value(value) = part else { break };
-        columns.push(key_value(key)?);
+        columns.push(ordered_key_value(key)?);
         values.push(literal(catalog, key, value)?);
     }
     if values.is_empty() {
@@ -374,6 +381,20 @@ fn range_guard(catalog: &Catalog, keys: &[&Column], bound: &[RangeBound], operat
         _ => Expr::from(ExprKind::Row { fields, explicit: true }),
     };
     Ok(build::binary(operand(columns), operator, operand(values)))
+}
+
+/// Returns a value of a key that sorts as in the placement of rows.
+///
+/// An earlier release can have created ranges of `inet`, which place rows by their stored text. A string needs no
+/// COLLATE, because the catalog accepts only a bytewise collation for a range key.
+fn ordered_key_value(key: &Column) -> Result<Expr> {
+    let value = key_value(key)?;
+    if key.ty != SqlType::Inet {
+        return Ok(value);
+    }
+    // A cast to `text` would add the prefix length to the address of a host.
+    let text = build::call("abbrev", [value]);
+    Ok(ExprKind::Collate { operand: Box::new(text), collation: Box::new(build::name("C")) }.into())
 }
 
 fn key_value(key: &Column) -> Result<Expr> {
