@@ -92,11 +92,12 @@ fn range_partitions_and_their_subpartitions_use_their_indexes() {
 fn list_partitions_use_their_indexes_also_for_null_keys() {
     let atoll = Atoll::start();
     let client = &mut connect(&atoll);
+    // With a second key column, a plain index would cover all partitions.
     let partitions = [
         "mixed PARTITION OF t FOR VALUES IN (0, NULL)",
-        "pair PARTITION OF t FOR VALUES IN (1, 2) PARTITION BY RANGE (id)",
-        "early PARTITION OF pair FOR VALUES FROM (0) TO (1500)",
-        "late PARTITION OF pair FOR VALUES FROM (1500) TO (9000)",
+        "pair PARTITION OF t FOR VALUES IN (1, 2) PARTITION BY LIST (k)",
+        "early PARTITION OF pair FOR VALUES IN (1)",
+        "late PARTITION OF pair FOR VALUES IN (2)",
     ];
     create_table(client, "LIST (k)", &partitions);
     run(client, "CREATE INDEX mixed_v ON mixed (v)");
