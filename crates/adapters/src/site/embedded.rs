@@ -438,6 +438,11 @@ impl LocalStore for EmbeddedSite {
         }
     }
 
+    async fn build_segments(&self, replica: &Replica) -> Result<()> {
+        ReplicaSegments::new(&self.engine.storage, replica)?.build_in_background().await;
+        Ok(())
+    }
+
     fn keep_graphs(&self, replicas: &[Replica]) -> Result<()> {
         vectors::keep_graphs(&self.engine.storage, replicas)
     }

@@ -152,6 +152,13 @@ pub trait LocalStore: Send + Sync {
     /// The writes to a group's member do not cause builds by themselves, because followers are rarely scanned.
     fn note_load(&self, replica: &Replica, rows: usize);
 
+    /// Builds the column segments that a replica lacks, as bulk work. Dropping the future stops the build. The store
+    /// logs a failed build.
+    ///
+    /// # Errors
+    /// Any error from opening the replica.
+    async fn build_segments(&self, replica: &Replica) -> Result<()>;
+
     /// Makes the store keep graphs for the vector indexes of these replicas, and for no others. The replicas can be on
     /// any of its sites. The graphs are built in the background.
     ///

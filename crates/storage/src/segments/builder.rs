@@ -1,13 +1,14 @@
 //! The thread that builds segments. It first opens those that the start of the store has not waited for.
 //!
 //! A build starts at ANALYZE, after a large load, or once scans have read enough rows without a current segment. In a
-//! replica group, a load causes a build only on the leader. A failed build affects neither commits nor scans.
+//! replica group, a load causes a build only on the leader, and a new leader requests the segments that another member
+//! had. A failed build affects neither commits nor scans.
 //!
 //! Invariants:
 //! - A range is registered with the tracker before its snapshot is taken, so each write is in the file or in the log.
 //! - A file is synced before its range is installed and saved.
-//! - An automatic build starts only after scans or loads have processed half as many rows as have no segment. Building
-//!   therefore costs at most a constant factor of the work that it would have saved.
+//! - A build that nobody has requested starts only after scans or loads have processed half as many rows as have no
+//!   segment. Building therefore costs at most a constant factor of the work that it would have saved.
 
 use super::directory::{Directory, Piece};
 use super::read_ahead::read_ahead;
@@ -53,6 +54,7 @@ impl Builder {
         while let Some(job) = self.directory.scheduler.next_job() {
             match job {
                 Job::Sweep => self.directory.sweep(),
+                Job::Build(demand) if demand.is_requested() => self.serve(demand),
                 Job::Build(demand) if !self.is_justified(&demand) => self.decline(demand),
                 Job::Build(demand) if !demand.waiters.is_empty() => self.serve(demand),
                 Job::Build(demand) => self.examine(demand),
@@ -110,6 +112,7 @@ impl Builder {
                 self.directory.counters.build_failures.fetch_add(1, Ordering::Relaxed);
                 // Only further scans cause another attempt.
                 (demand.scanned, demand.loaded, demand.loaded_at) = (0, 0, None);
+                demand.requester = None;
                 scheduler.postpone(&demand, Some(RETRY_DELAY));
             }
             _ => {}
@@ -120,7 +123,8 @@ impl Builder {
         }
     }
 
-    /// Builds the missing and stale segments of a replica. Returns false if it gave way to other work.
+    /// Builds the missing and stale segments of a replica. Returns false if it gave way to other work, or if its
+    /// request was withdrawn.
     fn build_replica(&self, demand: &Demand) -> Result<bool> {
         let replica = &demand.replica;
         let planned_at = self.store.timestamp();
@@ -132,7 +136,9 @@ impl Builder {
                 remaining = self.build_segment(replica, &span)?.map(|lower| KeySpan { lower, upper: span.upper });
                 self.directory.sweep();
                 let is_awaited = demand.waiters.iter().any(|waiter| !waiter.is_closed());
-                if !is_awaited && !self.directory.scheduler.pause(thread.yield_and_plan_rest()) {
+                if !is_awaited
+                    && (demand.is_withdrawn() || !self.directory.scheduler.pause(thread.yield_and_plan_rest()))
+                {
                     return Ok(false);
                 }
             }

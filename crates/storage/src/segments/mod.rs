@@ -132,6 +132,13 @@ impl Segments {
         built.await.unwrap_or(Ok(()))
     }
 
+    /// Builds the missing and stale segments of a replica of any size, at the pace of an automatic build. A failure is
+    /// only logged. If the future is dropped, the build ends after its current segment.
+    pub async fn build_in_background(&self, replica: ReplicaRef<'_>) {
+        // The builder sends nothing.
+        let _ = self.directory.scheduler.request_background_build(&replica.into()).await;
+    }
+
     /// Records that a transaction has inserted `rows` at once. Segments are built when loading has paused.
     pub fn note_load(&self, replica: ReplicaRef<'_>, rows: usize) {
         if rows >= self.directory.options.min_rows {

@@ -1,4 +1,4 @@
-//! Collects the demand for segments from scans, loads and `ANALYZE`, and tells the builder what to do next.
+//! Collects the demand for segments from scans, loads, `ANALYZE` and new leaders, and gives the builder its next job.
 //!
 //! Invariants: there is at most one demand for each replica. Without demand, the builder sleeps without a timer.
 
@@ -7,6 +7,7 @@ use crate::kv::SegmentOptions;
 use atoll_model::Result;
 use parking_lot::{Condvar, Mutex};
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
 
@@ -27,8 +28,22 @@ pub(super) struct Demand {
     pub(super) loaded_at: Option<Instant>,
     /// The statements that wait for the build.
     pub(super) waiters: Vec<oneshot::Sender<Result<()>>>,
+    /// The caller that wants a build in the background. It resumes when the last copy of the sender is dropped.
+    pub(super) requester: Option<Arc<oneshot::Sender<()>>>,
     /// The time at which the builder examines the demand.
     due: Option<Instant>,
+}
+
+impl Demand {
+    /// Returns true if a caller still wants a build in the background.
+    pub(super) fn is_requested(&self) -> bool {
+        self.requester.as_ref().is_some_and(|requester| !requester.is_closed())
+    }
+
+    /// Returns true if a caller wanted a build in the background, and has given up.
+    pub(super) fn is_withdrawn(&self) -> bool {
+        self.requester.is_some() && !self.is_requested()
+    }
 }
 
 /// A task for the builder.
@@ -54,7 +69,7 @@ impl State {
         }
         self.demands.entry(replica.key()).or_insert_with(|| {
             let replica = replica.clone();
-            Demand { replica, scanned: 0, loaded: 0, loaded_at: None, waiters: Vec::new(), due: None }
+            Demand { replica, scanned: 0, loaded: 0, loaded_at: None, waiters: Vec::new(), requester: None, due: None }
         })
     }
 
@@ -111,6 +126,9 @@ impl Scheduler {
         demand.scanned += old.scanned;
         demand.loaded += old.loaded;
         demand.loaded_at = demand.loaded_at.max(old.loaded_at);
+        if old.is_requested() && !demand.is_requested() {
+            demand.requester.clone_from(&old.requester);
+        }
         demand.due = delay.map(|delay| Instant::now() + delay).or(demand.due);
     }
 
@@ -123,6 +141,20 @@ impl Scheduler {
             demand.replica.codec = replica.codec.clone();
             demand.waiters.retain(|waiter| !waiter.is_closed());
             demand.waiters.push(sender);
+            self.changed.notify_one();
+        }
+        receiver
+    }
+
+    /// Requests an automatic build. The sender is dropped when the build ends, or if the builder stops.
+    pub(super) fn request_background_build(&self, replica: &Replica) -> oneshot::Receiver<()> {
+        let mut state = self.state.lock();
+        let (sender, receiver) = oneshot::channel();
+        if !state.is_stopped {
+            let demand = state.demand(replica);
+            demand.replica.codec = replica.codec.clone();
+            demand.requester = Some(Arc::new(sender));
+            demand.due.get_or_insert_with(Instant::now);
             self.changed.notify_one();
         }
         receiver

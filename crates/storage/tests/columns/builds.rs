@@ -39,6 +39,21 @@ async fn large_table_gets_segments_only_after_a_scan() -> TestResult {
 }
 
 #[tokio::test]
+async fn requested_build_needs_no_scan_and_keeps_current_segments() -> TestResult {
+    let dir = tempfile::tempdir()?;
+    let mut options = manual();
+    options.segments.unscanned_bytes = 1000;
+    let fixture = Fixture::open(dir.path(), options)?;
+    fixture.commit(0..256, Some(1)).await?;
+    fixture.segments.build_in_background(fixture.replica()).await;
+    let built = fixture.segments.list();
+    assert_eq!((built.len(), fixture.check()?), (4, 0));
+    fixture.segments.build_in_background(fixture.replica()).await;
+    assert_eq!(fixture.segments.list(), built);
+    Ok(())
+}
+
+#[tokio::test]
 async fn long_scan_of_an_index_causes_a_build() -> TestResult {
     let dir = tempfile::tempdir()?;
     let mut fixture = Fixture::open(dir.path(), automatic())?;

@@ -69,6 +69,10 @@ impl ReplicaSegments {
         if self.segment_rows() > 0 { Some(Arc::new(self)) } else { None }
     }
 
+    pub(super) async fn build_in_background(self) {
+        self.storage.segments.build_in_background(self.replica()).await;
+    }
+
     pub(super) async fn sample(self, effort: SampleEffort) -> Result<ReplicaSample> {
         if effort == SampleEffort::Thorough {
             self.storage.segments.analyze(self.replica()).await?;
