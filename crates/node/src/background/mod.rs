@@ -13,6 +13,7 @@ pub(crate) mod job_store;
 pub(crate) mod purge;
 pub(crate) mod replicas;
 pub(crate) mod scrub;
+pub(crate) mod segment_lists;
 mod slices;
 pub(crate) mod slots;
 pub(crate) mod splits;

@@ -19,7 +19,7 @@ use crate::background::replicas::{self, ReplicaManager};
 use crate::background::scrub::Scrub;
 use crate::background::slots::SlotService;
 use crate::background::splits::SplitManager;
-use crate::background::{dropped_indexes, dropped_sites, global_indexes, purge};
+use crate::background::{dropped_indexes, dropped_sites, global_indexes, purge, segment_lists};
 use crate::cluster::minority::MinorityState;
 use crate::cluster::role::ClusterRole;
 use crate::cluster::term::wire::Access;
@@ -248,6 +248,12 @@ impl Node {
             let weak_context = Arc::downgrade(&context);
             context.role.spawn_while_coordinator("global indexes", move |job, _| {
                 global_indexes::run(weak_context.clone(), job)
+            });
+        }
+        if context.role.term.is_some() && context.role.minority.is_none() {
+            let weak_context = Arc::downgrade(&context);
+            context.role.in_background(|| {
+                supervisor::spawn("segment lists", move |_| segment_lists::run(weak_context.clone()));
             });
         }
         if context.role.minority.is_none() {

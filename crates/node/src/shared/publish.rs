@@ -138,6 +138,7 @@ fn start_hosting(node: &NodeContext) {
         writer_pause: node.sites.hosts.writer_pause.clone(),
         copy_limiter: node.sites.hosts.copy_limiter.clone(),
         rebuilds: node.sites.hosts.rebuilds.clone(),
+        member_segments: node.sites.hosts.member_segments.clone(),
     };
     let sites = Arc::downgrade(&node.sites) as Weak<dyn HostSites>;
     node.sites.hosts.start(HostContext { driver, role: node.role.clone(), sites });

@@ -6,6 +6,7 @@ pub(crate) mod groups;
 pub(crate) mod hosts;
 pub(crate) mod leaderless;
 pub(crate) mod lost_groups;
+pub(crate) mod member_segments;
 pub(crate) mod ownership;
 pub(crate) mod registry;
 pub(crate) mod route;

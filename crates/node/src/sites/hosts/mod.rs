@@ -31,6 +31,7 @@ pub(crate) use context::{HostContext, HostSites};
 
 use super::copy_limit::CopyLimiter;
 use super::groups::{GroupSite, WriterPause};
+use super::member_segments::MemberSegments;
 use crate::cluster::term::{Term, term_ended};
 use atoll_model::{Catalog, NodeId, Result, Site as Definition, SiteId, costly_invariant};
 use atoll_ports::cpu;
@@ -56,6 +57,7 @@ pub(crate) struct GroupHosts {
     pub(crate) copy_limiter: Arc<CopyLimiter>,
     /// The rebuilds of members in the groups that run here.
     pub(crate) rebuilds: Arc<RunningTasks>,
+    pub(crate) member_segments: Arc<MemberSegments>,
     context: OnceLock<HostContext>,
     catalog: watch::Sender<Option<Arc<Catalog>>>,
     assignments: watch::Sender<Assignments>,

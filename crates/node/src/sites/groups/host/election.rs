@@ -12,7 +12,7 @@
 //!   Checked in `install_leader`.
 
 use super::supervised::SupervisedGroup;
-use super::{definitions, resolver};
+use super::{definitions, resolver, segments};
 use crate::metadata::prepared_registry;
 use crate::sites::groups::log::columns_version::ColumnsVersion;
 use crate::sites::groups::replication::driver::{Driver, DriverState, LeaderState, MemberState};
@@ -112,6 +112,7 @@ pub(crate) async fn run(group: Arc<SupervisedGroup>, driver: Arc<Driver>, reconc
                     () = guard.0.ended.cancelled() => {}
                     () = guard.0.abort_orphans() => {}
                     () = Box::pin(resolver::run(&group, &leader)) => {}
+                    () = Box::pin(segments::run(&group, &leader)) => {}
                 }
             }
             Err(error) => {

@@ -7,4 +7,5 @@ pub(super) mod handover;
 pub(super) mod reconfigure;
 mod resolver;
 pub(super) mod roster_store;
+mod segments;
 pub(super) mod supervised;

@@ -15,6 +15,7 @@ use super::writer_pause::WriterPause;
 use crate::cluster::term::Term;
 use crate::sites::copy_limit::CopyLimiter;
 use crate::sites::groups::errors::unavailable;
+use crate::sites::member_segments::MemberSegments;
 
 /// What the tasks of the members may know about the group's leader.
 pub(crate) trait LeaderActivity: Send + Sync {
@@ -36,6 +37,7 @@ pub(crate) struct DriverContext {
     pub(crate) writer_pause: Arc<WriterPause>,
     pub(crate) copy_limiter: Arc<CopyLimiter>,
     pub(crate) rebuilds: Arc<RunningTasks>,
+    pub(crate) member_segments: Arc<MemberSegments>,
 }
 
 /// The immutable configuration of a driver.

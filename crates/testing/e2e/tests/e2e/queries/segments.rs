@@ -10,7 +10,7 @@ use atoll_e2e::server::{Atoll, TINY_SEGMENTS};
 use atoll_e2e::sql_helpers::{await_query_result, connect, expect_sql_error, rows, run};
 use atoll_e2e::wire::Client;
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 const TABLES: &str = "
@@ -77,8 +77,8 @@ fn change_rows(client: &mut Client, step: usize) {
     run(client, &sql);
 }
 
-fn segment_files(atoll: &Atoll) -> Vec<PathBuf> {
-    let entries = fs::read_dir(atoll.data().join("segments")).expect("should list the segments");
+fn segment_files(data: &Path) -> Vec<PathBuf> {
+    let entries = fs::read_dir(data.join("segments")).expect("should list the segments");
     entries.flatten().map(|entry| entry.path()).collect()
 }
 
@@ -171,7 +171,7 @@ fn damaged_and_deleted_segments_are_replaced() {
     atoll.terminate().and_then(|()| atoll.restart()).expect("should restart");
     let mut client = connect(&atoll);
     assert_eq!(rows(&mut client, SEGMENT_ROWS), ["400"]);
-    for (index, path) in segment_files(&atoll).iter().enumerate() {
+    for (index, path) in segment_files(&atoll.data()).iter().enumerate() {
         let inverted: Vec<u8> = fs::read(path).expect("should read a segment").iter().map(|byte| !byte).collect();
         let damaged = match index % 3 {
             0 => fs::write(path, inverted),
@@ -229,6 +229,52 @@ fn default_tables_of_a_cluster_use_segments() {
     let (_standalone, mut reference) = analyzed_server();
     change_rows(&mut reference, 67);
     check_results(&mut client, reference_results(&mut reference));
+}
+
+#[test]
+fn crashed_leader_keeps_its_segments_and_its_successor_builds_them() -> Result<(), Box<dyn std::error::Error>> {
+    const LOG_LEVEL: &str = "warn,atoll=info,atoll_node::background::segment_lists=debug";
+    const SCANNED_ROWS: &str = r#"atoll_scanned_rows_total{source="segments"}"#;
+    let mut cluster = Cluster::start_with(3, &|_| vec![("ATOLL_LOG_LEVEL", LOG_LEVEL.to_owned())]);
+    cluster.set_default_layout("together");
+    let mut client = connect(cluster.node(1));
+    run(&mut client, TABLES);
+    run(&mut client, "INSERT INTO facts SELECT i, i % 50, i % 97 FROM generate_series(401, 30000) i");
+    run(&mut client, "ANALYZE facts");
+    assert_eq!(rows(&mut client, SEGMENT_ROWS), ["30000"], "only the leader has segments");
+    let site = rows(&mut client, "SELECT site FROM atoll.segments WHERE table_name = 'facts'").concat();
+    let group = rows(&mut client, "SELECT site FROM atoll.replicas WHERE table_name = 'facts'").concat();
+    let leader: usize = rows(&mut client, &format!("SELECT node FROM atoll.sites WHERE name = '{site}'"))[0].parse()?;
+    let followers = [leader % 3 + 1, (leader + 1) % 3 + 1];
+    for follower in followers {
+        cluster.wait_for_log_line(follower, &["noted the column segments of a member", &site])?;
+    }
+    let files = segment_files(&cluster.node(leader).data());
+    assert_eq!(files.len(), 1);
+
+    cluster.kill(leader);
+    let built = format!("SELECT max(rows) FROM atoll.segments WHERE table_name = 'facts' AND site <> '{site}'");
+    cluster.eventually("the new leader has segments without a scan", |client| {
+        Ok(client.query(&built)?.scalar() == Some("30000"))
+    })?;
+    let mut client = connect(cluster.node(followers[0]));
+    // This updates 30 rows, deletes 31 and inserts one.
+    change_rows(&mut client, 997);
+    let expected = reference_results(&mut client);
+    check_results(&mut client, expected.clone());
+
+    cluster.restart(leader)?;
+    let current_leader = format!("SELECT leader FROM atoll.groups WHERE name = '{group}'");
+    cluster.eventually("the restarted node leads again", |client| {
+        Ok(client.query(&current_leader)?.scalar() == Some(site.as_str()))
+    })?;
+    let mut client = connect(cluster.node(leader));
+    let kept = format!("SELECT rows, changed_rows FROM atoll.segments WHERE table_name = 'facts' AND site = '{site}'");
+    assert_eq!(rows(&mut client, &kept), ["30000,62"]);
+    check_results(&mut client, expected);
+    cluster.eventually("the reports have read segments", |_| Ok(cluster.node(leader).counter(SCANNED_ROWS)? > 0))?;
+    assert_eq!(segment_files(&cluster.node(leader).data()), files);
+    Ok(())
 }
 
 #[test]
