@@ -254,7 +254,10 @@ pub trait Session: Send {
 
     /// Reports a statement as active again, because the caller continues to read its result after a pause. As in
     /// PostgreSQL, this restarts `statement_timeout`.
-    fn resume_statement(&mut self, prepared: &Prepared);
+    ///
+    /// # Errors
+    /// `InFailedTransaction`. The result can still be read after a rollback to a later savepoint.
+    fn resume_statement(&mut self, prepared: &Prepared) -> Result<()>;
 
     /// Executes a prepared statement. `params[i]` is NULL or has the type `prepared.param_types[i]`.
     ///

@@ -178,25 +178,26 @@ impl Connection {
     async fn execute_portal(&mut self, name: &str, max_rows: usize) -> Result<(), Stop> {
         self.channel.finalize_complete();
         let started = Instant::now();
+        self.needs_sync = true;
+        self.canceller.reset();
+        // A failed transaction refuses the fetch but keeps the portal, which ROLLBACK TO can make usable again.
+        if let Some(Portal { statement: Statement::Prepared(prepared, _), state: PortalState::Open(_), .. }) =
+            self.portals.get(name)
+        {
+            self.session.resume_statement(prepared)?;
+        }
         // Remove the portal while it runs, so that an error cannot leave a partially read portal behind.
         let mut portal = self.portals.remove(name).ok_or_else(|| no_portal(name))?;
         let state = std::mem::replace(&mut portal.state, PortalState::Done);
         let is_resumed = matches!(state, PortalState::Open(_));
         let statement = &portal.statement;
         let formats = &portal.formats;
-        self.needs_sync = true;
-        self.canceller.reset();
         let (kind, cursor) = match (state, statement) {
             (PortalState::Done, _) => {
                 let message = format!("portal \"{name}\" cannot be run");
                 return Err(Error::new(ErrorKind::NotInPrerequisiteState, message).into());
             }
-            (PortalState::Open(cursor), statement) => {
-                if let Statement::Prepared(prepared, _) = statement {
-                    self.session.resume_statement(prepared);
-                }
-                (StatementKind::from_tag(cursor.tag), Some(cursor))
-            }
+            (PortalState::Open(cursor), _) => (StatementKind::from_tag(cursor.tag), Some(cursor)),
             (PortalState::Bound(_), Statement::Empty) => {
                 backend::bodyless_message(&mut self.channel.out, backend::EMPTY_QUERY);
                 (StatementKind::Other, None)

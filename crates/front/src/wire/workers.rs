@@ -214,10 +214,8 @@ impl OffloadingSession {
         }
     }
 
-    pub(super) fn resume_statement(&mut self, prepared: &Prepared) {
-        if let Some(session) = &mut self.session {
-            session.resume_statement(prepared);
-        }
+    pub(super) fn resume_statement(&mut self, prepared: &Prepared) -> Result<()> {
+        self.inner_mut()?.resume_statement(prepared)
     }
 
     pub(super) async fn execute(&mut self, prepared: &Arc<Prepared>, params: Vec<Value>) -> Result<Execution> {

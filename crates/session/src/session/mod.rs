@@ -384,10 +384,14 @@ impl Session for SqlSession {
         self.cursors.suspend(rows, &**txn, self.block.current.savepoints(), has_effects)
     }
 
-    fn resume_statement(&mut self, prepared: &Prepared) {
+    fn resume_statement(&mut self, prepared: &Prepared) -> Result<()> {
         let block = &self.block;
+        if block.current.is_failed() {
+            return Err(transaction::failed());
+        }
         self.state.canceller.set_timeout(block.settings().statement_timeout());
         block.activity.set_active(&prepared.sql, block.settings(), block.transaction_start(), clock::now());
+        Ok(())
     }
 
     async fn execute(&mut self, prepared: &Arc<Prepared>, params: Vec<Value>) -> Result<Execution> {

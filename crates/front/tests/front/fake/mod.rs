@@ -511,7 +511,9 @@ impl Session for FakeSession {
         rows
     }
 
-    fn resume_statement(&mut self, _: &Prepared) {}
+    fn resume_statement(&mut self, _: &Prepared) -> Result<()> {
+        Ok(())
+    }
 
     async fn restart_copy(&mut self) -> Result<Box<dyn RowSink>> {
         Err(Error::unsupported("restarting COPY is not supported"))

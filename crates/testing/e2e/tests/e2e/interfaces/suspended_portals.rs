@@ -1,9 +1,10 @@
 //! Tests results that a client fetches in parts, with other statements in between.
 
 use atoll_e2e::server::Atoll;
-use atoll_e2e::sql_helpers::{connect, run};
+use atoll_e2e::sql_helpers::{connect, expect_sql_error, run};
 use atoll_e2e::wire::Client;
 use bytes::BytesMut;
+use fallible_iterator::FallibleIterator;
 use postgres_protocol::IsNull;
 use postgres_protocol::message::backend::Message;
 use postgres_protocol::message::frontend;
@@ -94,6 +95,30 @@ fn error_in_unfetched_rows_fails_only_their_fetch() -> TestResult {
     run(client, "RELEASE released; SAVEPOINT s; ROLLBACK TO s; SELECT 1");
     assert_eq!(fetch(client, BytesMut::new(), 20_000)?.len(), 20_000);
     assert!(last_fetch_fails(client)?);
+    Ok(())
+}
+
+#[test]
+fn failed_transaction_refuses_a_fetch_but_keeps_the_portal() -> TestResult {
+    let server = Atoll::start();
+    let client = &mut connect(&server);
+    let mut request = BytesMut::new();
+    frontend::execute(PORTAL, 1, &mut request)?;
+    frontend::sync(&mut request);
+    // The first result is computed at once, and the second is streamed.
+    for query in ["SELECT generate_series(1, 9)", "SELECT generate_series(1, 20000)"] {
+        run(client, "BEGIN");
+        assert_eq!(fetch(client, bind(query)?, 3)?, b"123");
+        run(client, "SAVEPOINT s");
+        assert_eq!(expect_sql_error(client, "SELECT 1 / 0").0, "22012");
+        let responses = client.exchange(&request)?;
+        let [Message::ErrorResponse(error)] = responses.as_slice() else { panic!("the fetch should fail: {query}") };
+        let sqlstate = error.fields().find(|field| Ok(field.type_() == b'C'))?.ok_or("the error has no SQLSTATE")?;
+        assert_eq!(sqlstate.value_bytes(), b"25P02");
+        run(client, "ROLLBACK TO s");
+        assert_eq!(fetch(client, BytesMut::new(), 3)?, b"456");
+        run(client, "ROLLBACK");
+    }
     Ok(())
 }
 
