@@ -11,6 +11,8 @@ use crate::report::geometric_mean;
 const TOLERANCE: f64 = 1.1;
 /// Fewer pairs can agree by chance, and say little about the noise.
 const MIN_PAIRS: usize = 5;
+/// The interval of two pairs rests on a single difference, so it is either very wide or narrow by chance.
+const MIN_PAIRS_FOR_INTERVAL: usize = 3;
 /// A run stops when its interval happens to be narrow. Student's interval then contains the true ratio in as few as
 /// 92 % of all runs, and this factor restores the 95 %.
 const STOPPING_CORRECTION: f64 = 1.15;
@@ -23,7 +25,7 @@ pub const INTERVAL: &str = "95 % interval";
 pub struct Ratio {
     /// Not finite if a measurement is missing or zero.
     value: f64,
-    /// The factor between the value and each end of its interval. `None` with fewer than two pairs.
+    /// The factor between the value and each end of its interval. `None` with too few pairs.
     spread: Option<f64>,
     rounds: usize,
 }
@@ -35,7 +37,8 @@ impl Ratio {
         let pairs: Vec<f64> =
             ratios.chunks(2).filter(|pair| pair.len() == 2).map(|pair| geometric_mean(pair).ln()).collect();
         let value = if ratios.iter().all(|ratio| *ratio > 0.0) { geometric_mean(&ratios) } else { f64::NAN };
-        let spread = (pairs.len() >= 2).then(|| (STOPPING_CORRECTION * margin_of_error(&pairs)).exp());
+        let spread =
+            (pairs.len() >= MIN_PAIRS_FOR_INTERVAL).then(|| (STOPPING_CORRECTION * margin_of_error(&pairs)).exp());
         Ratio { value, spread, rounds: ratios.len() }
     }
 
@@ -147,6 +150,9 @@ mod tests {
             (&[3.0; 10][..], "3.00x", "3.00 to 3.00, converged in 10 rounds", false),
             (&[3.0; 8][..], "3.00x", "3.00 to 3.00, not converged in 8 rounds", true),
             (&noisy[..], "2.00x", "0.80 to 5.00, not converged in 12 rounds", true),
+            (&[3.0; 6][..], "3.00x", "3.00 to 3.00, not converged in 6 rounds", true),
+            (&noisy[..4], "2.00x", "too few rounds", true),
+            (&[2.0][..], "2.00x", "too few rounds", true),
             (&[2.0, 8.0, 4.0][..], "4.00x", "too few rounds", true),
             (&[2.0, 0.0][..], "-", "-", false),
             (&[f64::NAN, 2.0][..], "-", "-", false),
