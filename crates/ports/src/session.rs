@@ -34,7 +34,7 @@ pub use crate::notice::Notice;
 /// The listeners' interface to the SQL engine.
 #[dyn_async]
 pub trait Database: Send + Sync {
-    /// Opens a session for an authenticated user.
+    /// Opens a session for an authenticated user. It waits for a transaction that drops or renames the database.
     ///
     /// # Errors
     /// `InvalidCatalog` when there is no such database, `TooManyConnections`, `AdminShutdown`.

@@ -2,6 +2,7 @@
 //!
 //! Invariant: a session is opened only for a role that may log in, and within the limits of its role and database.
 
+use crate::commands::login_lock;
 use crate::jobs;
 use crate::session::{CallHost, SqlSession};
 use crate::settings::{AuditClass, AuditLevel, Settings, is_audit_setting};
@@ -23,6 +24,9 @@ use tokio::runtime::Handle;
 
 /// Maximum number of entries in the cache of initial settings.
 const MAX_INITIAL_SETTINGS: u64 = 64;
+
+/// The delay after which a login tries again, if its database is being dropped or renamed.
+const LOGIN_RETRY_DELAY: Duration = Duration::from_millis(20);
 
 /// The key of cached initial settings: the catalog version, user, role, and the settings that the client requested.
 type StartupKey = (CatalogVersion, DatabaseId, String, Option<String>, Vec<(String, String)>);
@@ -103,7 +107,22 @@ impl SqlEngine {
         }
     }
 
-    fn open_session(&self, startup: &Startup) -> Result<Box<dyn Session>> {
+    /// Returns true if a transaction is dropping or renaming a database, or has done so since `catalog`.
+    fn is_being_removed(&self, catalog: &Catalog, database: DatabaseId) -> bool {
+        if database == DatabaseId::DEFAULT {
+            return false;
+        }
+        // The lock is read first, because it is released after the new catalog has arrived.
+        if self.shared.cluster.blocks_readers(login_lock(database)) {
+            return true;
+        }
+        let latest = self.shared.cluster.catalog();
+        latest.databases().get(&database).map(|own| &own.name)
+            != catalog.databases().get(&database).map(|own| &own.name)
+    }
+
+    /// Returns `None` if the caller must try again, because the database is being dropped or renamed.
+    fn open_session(&self, startup: &Startup) -> Result<Option<Box<dyn Session>>> {
         let catalog = self.shared.cluster.catalog();
         let Some(role) = catalog.roles().get(&startup.user).filter(|r| r.login) else {
             return Err(Error::new(
@@ -115,12 +134,21 @@ impl SqlEngine {
             crate::privileges::check_replication(&catalog, &startup.user, "start walsender")?;
         }
         let database = crate::privileges::check_connect(&catalog, &startup.user, &startup.database)?;
-        let open = |settings: Arc<Settings>, notices: Vec<Notice>| -> Result<Box<dyn Session>> {
+        // The statement would count even a session that is discarded at once.
+        if self.is_being_removed(&catalog, database) {
+            return Ok(None);
+        }
+        let open = |settings: Arc<Settings>, notices: Vec<Notice>| -> Result<Option<Box<dyn Session>>> {
             let session = SqlSession::new(&self.shared, startup.process_id, settings.clone(), notices);
+            // A statement that takes the lock after this check finds the session.
+            if self.is_being_removed(&catalog, database) {
+                return Ok(None);
+            }
             self.check_connection_limits(&catalog, role, database)?;
             let session = session.with_client(startup.client.clone(), protocol_of(startup));
             self.record_startup_settings(startup, &session, &settings)?;
-            Ok(Box::new(session))
+            let session: Box<dyn Session> = Box::new(session);
+            Ok(Some(session))
         };
         let key = (catalog.version(), database, startup.user.clone(), startup.role.clone(), startup.settings.clone());
         if let Some(settings) = self.initial_settings.get(&key) {
@@ -191,7 +219,13 @@ fn login_of(startup: &Startup) -> Option<Login<'_>> {
 #[dyn_async]
 impl Database for SqlEngine {
     async fn connect(&self, startup: Startup) -> Result<Box<dyn Session>> {
-        self.open_session(&startup).inspect_err(|error| self.record_failed_start(&startup, error))
+        loop {
+            let opened = self.open_session(&startup).inspect_err(|error| self.record_failed_start(&startup, error))?;
+            if let Some(session) = opened {
+                return Ok(session);
+            }
+            tokio::time::sleep(LOGIN_RETRY_DELAY).await;
+        }
     }
 
     fn record_login(&self, login: &Login<'_>, error: Option<&Error>) -> Result<()> {

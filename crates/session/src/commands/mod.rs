@@ -42,7 +42,7 @@ mod unreplicated;
 mod unsupported;
 pub(crate) mod utility;
 
-pub(crate) use namespaces::run_ddl;
+pub(crate) use namespaces::{login_lock, run_ddl};
 
 use crate::ddl::{self, BoundDdl};
 use crate::statement::{StatementContext, channels};

@@ -1,12 +1,13 @@
 //! The parts of DDL that depend on databases, schemas and sessions, and that binding alone cannot handle.
 //!
 //! Invariant: a database is dropped, renamed or copied only while no reachable node has other clients in it.
+//! New clients wait from the last check of a drop or a rename until its transaction ends.
 
 use super::{bind_and_run, temporary};
 use crate::ddl;
 use crate::settings::Settings;
 use crate::statement::StatementContext;
-use atoll_model::{DatabaseId, Error, ErrorKind, Result, SchemaId};
+use atoll_model::{DatabaseId, Error, ErrorKind, RelationId, Result, SchemaId};
 use atoll_ports::monitor::Signal;
 use atoll_ports::session::Execution;
 use atoll_query::access::send_signal;
@@ -102,7 +103,14 @@ async fn wait_for_new_clients(cx: &StatementContext, name: &ObjectName, force: b
     // IF EXISTS may have skipped a database that another transaction has created since.
     let is_removed = cx.txn.latest_catalog().databases().named(name).is_none();
     let Some(database) = database.filter(|_| is_removed) else { return Ok(()) };
+    // A login checks this lock after it has registered its session, so at least one of the two sees the other.
+    cx.txn.exclude_readers(login_lock(database), false).await?;
     wait_until_unused(cx, database, "database", force).await
+}
+
+/// Returns the ID under which a transaction blocks the logins to a database. No relation has the ID of a database.
+pub(crate) fn login_lock(database: DatabaseId) -> RelationId {
+    RelationId(database.0)
 }
 
 /// Waits until no other session is in a database, which messages call `noun`. With `force`, ends those sessions.

@@ -295,6 +295,29 @@ fn database_ddl_waits_for_new_clients(Sessions { first, second, observer }: &mut
     }
 }
 
+fn logins_wait_for_database_ddl(Sessions { first, second, observer }: &mut Sessions, server: &dyn Server) {
+    let waiting = "SELECT count(*) FROM pg_locks WHERE locktype = 'advisory' AND NOT granted";
+    let address = server.address();
+    let user = server.user();
+    run(second, "CREATE DATABASE closing");
+    for (statement, database, expected) in [
+        ("DROP DATABASE closing; SELECT pg_advisory_xact_lock(6); ROLLBACK", "closing", None),
+        ("ALTER DATABASE closing RENAME TO closed; SELECT pg_advisory_xact_lock(6)", "closing", Some("3D000")),
+        ("DROP DATABASE closed; SELECT pg_advisory_xact_lock(6)", "closed", Some("3D000")),
+    ] {
+        run(first, "SELECT pg_advisory_lock(6)");
+        thread::scope(|scope| {
+            scope.spawn(|| run(second, statement));
+            await_query_result(observer, waiting, &["1"]);
+            let login = scope.spawn(|| Client::connect(address, user, database).err());
+            run(observer, "SELECT pg_sleep(0.2)");
+            run(first, "SELECT pg_advisory_unlock(6)");
+            let error = login.join().expect("the login should not panic");
+            assert_eq!(error.as_ref().map(|error| error.sqlstate()), expected.map(Some), "{statement}");
+        });
+    }
+}
+
 fn check_like_postgresql(first: &dyn Server, second: &dyn Server) -> Sessions {
     let mut sessions = Sessions::open(first, second);
     unrelated_ddl_does_not_wait(&mut sessions);
@@ -314,6 +337,7 @@ fn check_atoll(first: &dyn Server, second: &dyn Server) {
     rewrite_survives_an_unrelated_refresh(&mut sessions);
     layout_changes_find_private_tables(&mut sessions);
     database_ddl_waits_for_new_clients(&mut sessions, second);
+    logins_wait_for_database_ddl(&mut sessions, first);
     losing_a_private_table_ends_the_session(&mut sessions);
 }
 
