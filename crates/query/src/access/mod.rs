@@ -252,6 +252,9 @@ pub trait SessionAccess: Send + Sync + fmt::Debug {
     /// # Errors
     /// `NotInPrerequisiteState` if they block the writers of a large table, and the setting is `error`.
     fn check_large_change(&self) -> BoxFuture<'_, Result<()>>;
+    /// Counts the rows that a routine's statement has changed. If a check of their sum is due, returns that check,
+    /// which is like [`Self::check_large_change`].
+    fn count_change(&self, rows: u64) -> Option<BoxFuture<'static, Result<()>>>;
     /// Reports the progress of a query for as long as it exists.
     fn register_query(&self, query: Weak<dyn RunningQuery>);
     /// Returns the rows of `atoll.statements`.

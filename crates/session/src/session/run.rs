@@ -17,7 +17,7 @@ use super::{auditing, call, control, shipping, utility};
 use crate::admission;
 use crate::commands::online::concurrently;
 use crate::commands::{large_load, row_versions};
-use crate::statement::{StatementContext, cancelled_error, execute};
+use crate::statement::{StatementContext, cancelled_error, execute, large_tables};
 use atoll_model::{Catalog, Error, ErrorKind, FIRST_USER_OID, Outcome, Result, SqlType, Value, Zone};
 use atoll_ports::cluster::{OnlyStatement, Transaction};
 use atoll_ports::session::Execution;
@@ -256,7 +256,16 @@ impl Runner<'_> {
         {
             self.block.shared().cluster.splitter().spread_before_load(table).await;
         }
-        Client::new(self.block, self.cursors, txn, portal, is_first).run(plan, declined).await
+        let result = Client::new(self.block, self.cursors, txn, portal, is_first).run(plan, declined).await;
+        // The first statement follows no DDL, and may have committed.
+        if !is_first && plan.writes() {
+            let rows = known_row_count(&result);
+            if self.block.state.changed_rows.add(rows) {
+                let check = large_tables::check_changed_rows(self.context(txn), rows);
+                check.await?;
+            }
+        }
+        result
     }
 
     /// Makes the next table whose `xmin` a statement reads store that column. Returns false if all of them do.
@@ -326,6 +335,15 @@ impl Runner<'_> {
 
     fn context(&self, txn: &Arc<dyn Transaction>) -> StatementContext {
         self.block.context(txn.clone(), self.cursors.rows())
+    }
+}
+
+/// Returns the number of rows that a statement has changed or returned, or 0 if they are streamed.
+fn known_row_count(result: &Result<Option<Execution>>) -> u64 {
+    match result {
+        Ok(Some(Execution::Done { rows: Some(rows), .. })) => *rows,
+        Ok(Some(Execution::Rows { rows, .. })) => rows.len() as u64,
+        _ => 0,
     }
 }
 

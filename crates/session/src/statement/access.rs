@@ -293,6 +293,11 @@ impl SessionAccess for SessionView {
         Box::pin(async move { large_tables::check_large_change(&StatementContext::new(self.clone())).await })
     }
 
+    fn count_change(&self, rows: u64) -> Option<BoxFuture<'static, Result<()>>> {
+        let is_due = self.session.changed_rows.add(rows);
+        is_due.then(|| large_tables::check_changed_rows(StatementContext::new(self.clone()), rows))
+    }
+
     fn register_query(&self, query: Weak<dyn RunningQuery>) {
         self.shared().queries.register(self.session.process_id, query);
     }

@@ -9,6 +9,7 @@ use super::audit_state::SessionAudit;
 use super::cursors::{Cursor, OpenCursors};
 use super::ddl_events::RunningDdl;
 use super::extension_script::ExtensionScript;
+use super::large_tables::ChangedRows;
 use super::named::NamedStatements;
 use super::new_graphs::NewGraphs;
 use super::pending::PendingSettings;
@@ -78,6 +79,7 @@ pub(crate) struct SessionState {
     pub(crate) preparations: RareMutex<Vec<(RelationId, u64)>>,
     /// The latest transaction that was warned of a large change after its DDL.
     pub(super) warned_transaction: RareMutex<Option<u64>>,
+    pub(crate) changed_rows: ChangedRows,
     /// The size of the messages that routines have raised since the client last received notices.
     pub(crate) raised_bytes: AtomicUsize,
     /// The sum of the self times that `track_functions` has measured.
@@ -129,6 +131,7 @@ impl SessionState {
             extension_script: ExtensionScript::default(),
             preparations: RareMutex::default(),
             warned_transaction: RareMutex::default(),
+            changed_rows: ChangedRows::default(),
             raised_bytes: AtomicUsize::new(0),
             tracked_micros: AtomicU64::new(0),
             notices: unsent,

@@ -14,7 +14,7 @@ use crate::row::bound::plan::RowPlan;
 use crate::row::buffers::change::row_bytes;
 use crate::row::buffers::changes::TableChanges;
 use crate::row::execution::backend::TransactionBackend;
-use crate::row::execution::flush;
+use crate::row::execution::{flush, size_check};
 use crate::row::route_kind::RouteKind;
 use crate::row::routing::route::{self, Shortcut};
 use crate::row::state::context::RunContext;
@@ -149,6 +149,9 @@ pub fn postpone_insert<'a>(
         }
         // The ordinary run reports an error with the row's identity values.
         let Some(row) = compute_row(plan, modify, cx, parameters).await? else { return Ok(false) };
+        if let Some(check) = size_check::count_nested(plan, cx, 1) {
+            check.await?;
+        }
         let must_write = nesting.postponed.lock().must_write_before(plan);
         if must_write {
             nesting.write_batches().await?;

@@ -24,6 +24,7 @@ use super::execution::attempts;
 use super::execution::backend::TransactionBackend;
 use super::execution::progress::{self, QueryProgress};
 use super::execution::query;
+use super::execution::size_check;
 use super::output::Outcome;
 use super::point::{PointContext, run_nested_point};
 use super::route_kind::RouteSet;
@@ -152,6 +153,10 @@ pub fn run_nested<'a>(
         drop(listed);
         if plan.writes() || plan.has_effects {
             nesting.count_write();
+        }
+        let rows = result.as_ref().map_or(0, |outcome| outcome.count);
+        if let Some(check) = size_check::count_nested(plan, cx, rows) {
+            check.await?;
         }
         if options.is_volatile && result.as_ref().is_err_and(Error::is_before_any_effect) {
             nesting.frames.lock().iter().for_each(|frame| frame.release_snapshot());

@@ -421,6 +421,27 @@ fn large_change_after_ddl_warns_once_or_fails() {
 }
 
 #[test]
+fn many_small_changes_after_ddl_warn_once_or_fail() {
+    let atoll = Atoll::start();
+    let mut client = connect(&atoll);
+    run(&mut client, "CREATE TABLE t (id int PRIMARY KEY, n int); CREATE TABLE copied (n int)");
+    run(&mut client, "INSERT INTO t SELECT generate_series(1, 2100); SET atoll.online_ddl_threshold = 1000");
+    let alter = "ALTER TABLE t ADD cents bigint";
+    let batches = "UPDATE t SET n = 1 WHERE id <= 300; ".repeat(7);
+    let repeat = |change: &str| format!("DO $$ BEGIN FOR i IN 1..2100 LOOP {change}; END LOOP; END $$");
+    for changes in [batches, repeat("UPDATE t SET n = i WHERE id = i"), repeat("INSERT INTO copied VALUES (i)")] {
+        run(&mut client, "SET atoll.blocking_ddl = warn");
+        run(&mut client, &format!("BEGIN; {alter}; {changes}; ROLLBACK"));
+        assert_eq!(client.notices(), ["statement blocks writes to large table \"t\""], "{changes}");
+        run(&mut client, "SET atoll.blocking_ddl = error");
+        assert_eq!(expect_sql_error(&mut client, &format!("BEGIN; {alter}; {changes}")).0, "55000", "{changes}");
+        run(&mut client, "ROLLBACK");
+        // The rows before the DDL do not count.
+        run(&mut client, &format!("BEGIN; {changes}; {alter}; UPDATE t SET n = 2 WHERE id < 1000; ROLLBACK"));
+    }
+}
+
+#[test]
 fn widening_does_not_rewrite_many_rows_under_the_lock() {
     let atoll = Atoll::start();
     let mut client = connect(&atoll);
