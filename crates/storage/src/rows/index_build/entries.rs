@@ -8,7 +8,6 @@ use crate::rows::codec::{IndexCodec, IndexEntry, TableCodec};
 use crate::rows::context::WriteContext;
 use crate::rows::key::describe;
 use crate::rows::large::SplitRow;
-use crate::rows::row::RowReader;
 use atoll_model::{ColumnMask, Error, ErrorKind, Result, Value};
 
 /// The number of rows or entries to handle before other tasks may run, and the build can be cancelled.
@@ -77,10 +76,8 @@ impl EntryScan {
 }
 
 fn decode(codec: &TableCodec, payload: &[u8], positions: &[usize], row: &mut [Value]) -> Result<()> {
-    let reader = RowReader::new(payload)?;
     for &position in positions {
-        let (slot, ty) = &codec.slots[position];
-        row[position] = reader.value(*slot, ty, &codec.table.columns[position].missing)?;
+        row[position] = codec.inline_column(payload, position)?;
     }
     Ok(())
 }
