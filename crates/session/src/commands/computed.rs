@@ -5,7 +5,7 @@
 use super::index_progress;
 use crate::ddl;
 use crate::statement::StatementContext;
-use atoll_model::{Catalog, CatalogCommand, Error, ErrorKind, Index, Result, Table};
+use atoll_model::{Catalog, CatalogCommand, Error, ErrorKind, Index, Result, Table, derived_values};
 use atoll_ports::progress::Progress;
 use atoll_query::row::{self, IndexBuild, Principal, RowPlan};
 use atoll_sql::syntax::tree::{Name, QualifiedName};
@@ -30,6 +30,10 @@ pub(super) async fn backfill(
     let Some(index) = copied.map_or(table.indexes.last(), |id| table.index(id)).filter(is_new) else { return Ok(()) };
     if index.vector_index().is_some() {
         cx.view.session.new_graphs.add(table.id, index.id);
+    }
+    if copied.is_none() && derived_values::marks_earlier_rows(&table, index) {
+        // The sites have written the entries of the latest rows, which an earlier snapshot would not match.
+        return cx.txn.check_sees_all_rows(&table).await;
     }
     build(cx, &table, index, progress).await
 }

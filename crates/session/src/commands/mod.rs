@@ -12,6 +12,7 @@ mod copy_files;
 mod copy_listing;
 mod data_steps;
 mod deferred;
+mod derived_index;
 mod event_triggers;
 pub(crate) mod explain;
 pub(crate) mod extension_members;

@@ -2,12 +2,12 @@
 //!
 //! Invariant: the caller has locked the table's definition, so an index keeps its name between the steps.
 
-use super::{blocking, computed, copy, index_progress};
+use super::{blocking, computed, copy, derived_index, index_progress};
 use crate::ddl::{self, Upgrade};
 use crate::statement::StatementContext;
 use atoll_model::{
     Catalog, CatalogCommand, CollatedOrder, Error, ErrorKind, Index, IndexId, NewIndex, ObjectCommand, ObjectId,
-    RelationId, RelationName, Result, Table, TableChange,
+    PartitionMember, RelationId, RelationName, Result, Table, TableChange,
 };
 use atoll_ports::progress::{IndexCommand, Progress};
 use atoll_ports::session::Notice;
@@ -126,7 +126,7 @@ pub(super) async fn upgrade(cx: &StatementContext, id: RelationId, name: &str, p
     match upgrade {
         Upgrade::Order(order) => set_order(cx, id, order, false).await.map(drop),
         Upgrade::Layout(old, new) => {
-            let new = create(cx, id, new, progress).await?;
+            let new = create(cx, id, new, table.partition_member(name), progress).await?;
             alter(cx, id, TableChange::ReplaceIndex { old, new }).await
         }
     }
@@ -149,17 +149,22 @@ fn newest_index(catalog: &Catalog, id: RelationId) -> Result<IndexId> {
     table.indexes.last().map(|index| index.id).ok_or_else(|| Error::internal("the new index is missing"))
 }
 
-/// Creates an index with its hidden values and its collated order, and returns its ID.
+/// Creates an index with its hidden values and its collated order, and returns its ID. The caller passes the `member`
+/// that will assign a valid index to a partition.
 pub(super) async fn create(
     cx: &StatementContext,
     id: RelationId,
     index: NewIndex,
+    member: Option<&PartitionMember>,
     progress: &Progress,
 ) -> Result<IndexId> {
     let before = cx.catalog();
     let table = current_table(&before, id)?;
+    let is_created = Box::pin(derived_index::try_create(cx, &table.name, &index, member)).await?;
     let command = CatalogCommand::CreateIndex { table: table.name.clone(), index };
-    cx.txn.apply(command.clone()).await?;
+    if !is_created {
+        cx.txn.apply(command.clone()).await?;
+    }
     let new = newest_index(&cx.catalog(), id)?;
     computed::backfill(cx, &before, &command, progress).await?;
     order_new_indexes(cx, &before, &[]).await.map(|()| new)
@@ -183,7 +188,7 @@ async fn recreate(cx: &StatementContext, table: &Table, index: &Index, progress:
     let text = cx.catalog().objects().comment_on(&object).map(str::to_owned);
     let extensions = cx.catalog().annotations().extensions_of(&object);
     cx.txn.apply(CatalogCommand::DropIndex { name: table.name.sibling(&index.name) }).await?;
-    create(cx, table.id, table.new_index(index), progress).await?;
+    create(cx, table.id, table.new_index(index), table.partition_member(&index.name), progress).await?;
     for extension in extensions {
         let command = ObjectCommand::SetExtensionDependency { object: object.clone(), extension, depends: true };
         cx.txn.apply(CatalogCommand::Object(command)).await?;

@@ -4,8 +4,8 @@
 //! and changes are not checked separately, because the role need not be able to read a table that it owns.
 
 use super::{
-    blocking, computed, data_steps, deferred, event_triggers, extension_members, index_progress, large_objects, locks,
-    object_ids, ownership, reindex, row_versions, unreplicated,
+    blocking, computed, data_steps, deferred, derived_index, event_triggers, extension_members, index_progress,
+    large_objects, locks, object_ids, ownership, reindex, row_versions, unreplicated,
 };
 use crate::ddl::services::publication;
 use crate::ddl::{self, Binder, BoundDdl, DdlStep};
@@ -106,7 +106,9 @@ pub(super) async fn execute(cx: &StatementContext, bound: BoundDdl) -> Result<()
                 let before = cx.catalog();
                 let progress = index_progress::start_step(cx, command);
                 let owner = (!matches!(step, DdlStep::Replace(_))).then_some(&*cx.identity().current_user);
-                Box::pin(progress.scope(ownership::apply_as_owner(&cx.txn, command.clone(), owner))).await?;
+                if !Box::pin(progress.scope(derived_index::try_step(cx, &steps, position))).await? {
+                    Box::pin(progress.scope(ownership::apply_as_owner(&cx.txn, command.clone(), owner))).await?;
+                }
                 if let Some(renewal) = ddl::renewed_guards(&before, &cx.catalog(), command)? {
                     Box::pin(ownership::apply_as_owner(&cx.txn, renewal, None)).await?;
                 }

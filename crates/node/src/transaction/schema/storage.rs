@@ -228,11 +228,12 @@ impl StorageChange<'_> {
             };
             for index in table.valid_indexes().filter(lacks_entries) {
                 self.build_index(next, table, index.id).await?;
-                // Hidden columns are still NULL. Their values are checked when they are written.
+                // Hidden columns that sites do not derive are still NULL, and are checked when they are written.
+                let has_values = index.hidden.is_empty() || derived_values::marks_earlier_rows(table, index);
                 if let Some(entries) = next.global_indexes().complete_entry_table(table, Some(index.id)) {
                     let filled = self.fill_entry_table(&entries).await;
                     filled.map_err(|error| error.while_building_index(&index.name, &table.name))?;
-                } else if index.unique && index.hidden.is_empty() && !table.is_fragment_local(&index.columns) {
+                } else if index.unique && has_values && !table.is_fragment_local(&index.columns) {
                     self.check_unique_over_fragments(next, table, index.id).await?;
                 }
             }

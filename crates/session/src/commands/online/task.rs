@@ -153,7 +153,7 @@ pub(super) async fn declare_index(
     let name = free_name(cx, table, index.name.as_deref().unwrap_or_default(), true)?;
     let mut index = NewIndex { name: Some(name.clone()), constraint: false, concurrently: true, ..index.clone() };
     index.definition.iter_mut().for_each(|definition| definition.primary = false);
-    Ok((reindex::create(cx, table, index, &Progress::default()).await?, name))
+    Ok((reindex::create(cx, table, index, None, &Progress::default()).await?, name))
 }
 
 /// Adds a constraint as NOT VALID, and returns its name.

@@ -23,8 +23,31 @@ pub(crate) fn create_index(catalog: &mut Catalog, table: &RelationName, index: &
     let mut table = Table::clone(&before);
     add_index(&mut catalog.names, &mut table, index)?;
     Relatives::of(catalog, &table).renumber_new_index(&before, &mut table)?;
+    if index.is_derivable {
+        mark_rows_for_new_index(catalog, &mut table, index.case_locale.as_deref());
+    }
     catalog.tables.insert(table.id, Arc::new(table));
     Ok(())
+}
+
+/// Gives all rows [markers](derived_values::marker) for the last index of a table, if they can have them. No row has
+/// the hidden columns of that index yet.
+fn mark_rows_for_new_index(catalog: &Catalog, table: &mut Table, case_locale: Option<&str>) {
+    let relatives = Relatives::of(catalog, table);
+    // An equal index of a relative may store its values, and could then not take over these rows.
+    let can_mark = table.indexes.last().is_some_and(|index| {
+        !index.invalid && derived_values::can_mark_rows(table, index) && !relatives.have_index(index.id)
+    });
+    if !can_mark || !catalog.sites.has_only_embedded_replicas(table) || !table.target_fragments().is_empty() {
+        return;
+    }
+    let Some(index) = table.indexes.last_mut() else { return };
+    index.case_locale = case_locale.map(str::to_owned);
+    for (id, content) in &index.hidden {
+        for column in table.columns.iter_mut().filter(|column| column.id == *id) {
+            column.missing = derived_values::marker(*content).unwrap_or(Value::Null);
+        }
+    }
 }
 
 /// Adds a secondary index, a unique constraint or an exclusion constraint.
@@ -75,7 +98,7 @@ pub(super) fn maintain_index(
     let has_entries = index.is_btree() || index.collated.is_some();
     let relatives = Relatives::of(catalog, table);
     // The values get other columns, so the index would no longer have the numbers of its equal in a relative.
-    let derives_values = is_derivable && can_mark_rows(table, index) && !relatives.have_index(id);
+    let derives_values = is_derivable && derived_values::can_mark_rows(table, index) && !relatives.have_index(id);
     let is_stored =
         (derives_values || (has_entries && index.hidden.is_empty())) && catalog.sites.has_only_embedded_replicas(table);
     // See `check_unfinished_unique_indexes`.
@@ -90,15 +113,6 @@ pub(super) fn maintain_index(
         index.removals = Some(IndexId(take_number(&mut table.next_index, "index")?));
     }
     Ok(())
-}
-
-fn can_mark_rows(table: &Table, index: &Index) -> bool {
-    // The rows of other partitions get the markers too. They must derive NULL, because they get no entries.
-    let has_guards = table.partition_member(&index.name).is_some_and(|member| member.guards > 0);
-    !index.hidden.is_empty()
-        && index.hidden.iter().all(|(_, content)| derived_values::marker(*content).is_some())
-        && !table.is_shadow_index(index.id)
-        && (!has_guards || table.guarded_fragments(index).is_some())
 }
 
 /// Gives all rows [markers](derived_values::marker) for the hidden values of an index. That takes new columns, because

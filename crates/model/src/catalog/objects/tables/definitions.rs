@@ -245,12 +245,28 @@ pub struct NewIndex {
     /// True if the index starts out [invalid](crate::Index::invalid), and later transactions build it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub concurrently: bool,
+    /// True if sites can [derive](crate::derived_values) the hidden values of the existing rows, so that a blocking
+    /// build need not store them. For a partition's own index, the caller must have examined the guards.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_derivable: bool,
+    /// The [locale](crate::Index::case_locale) that sites need for that.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub case_locale: Option<String>,
 }
 
 impl NewIndex {
     /// Creates a non-unique index with a generated name.
     pub fn new(columns: Vec<String>) -> Self {
-        NewIndex { name: None, columns, unique: false, constraint: false, definition: None, concurrently: false }
+        NewIndex {
+            name: None,
+            columns,
+            unique: false,
+            constraint: false,
+            definition: None,
+            concurrently: false,
+            is_derivable: false,
+            case_locale: None,
+        }
     }
 
     /// Creates the command's form of a declaration.
@@ -258,7 +274,7 @@ impl NewIndex {
         let columns: Vec<String> = definition.keys.iter().filter_map(IndexKey::column).cloned().collect();
         let unique = definition.unique;
         let definition = (definition != IndexDefinition::plain(&columns, unique)).then(|| Box::new(definition));
-        NewIndex { name, columns, unique, constraint, definition, concurrently: false }
+        NewIndex { name, unique, constraint, definition, ..NewIndex::new(columns) }
     }
 
     /// Returns the declaration.

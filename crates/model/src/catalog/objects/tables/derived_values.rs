@@ -77,6 +77,16 @@ pub fn is_marker(value: &Value) -> bool {
     matches!(value, Value::Bool(false)) || matches!(value, Value::Bytea(bytes) if *bytes == MARKER)
 }
 
+/// Returns true if [markers](marker) can stand for all hidden values of an index, provided that sites can bind it.
+pub fn can_mark_rows(table: &Table, index: &Index) -> bool {
+    // The rows of other partitions get the markers too. They must derive NULL, because they get no entries.
+    let has_guards = table.partition_member(&index.name).is_some_and(|member| member.guards > 0);
+    !index.hidden.is_empty()
+        && index.hidden.iter().all(|(_, content)| marker(*content).is_some())
+        && !table.is_shadow_index(index.id)
+        && (!has_guards || table.guarded_fragments(index).is_some())
+}
+
 /// Returns true if the rows that predate an index have [markers](marker).
 pub fn marks_earlier_rows(table: &Table, index: &Index) -> bool {
     let first = index.hidden.first().and_then(|(id, _)| table.position(*id));

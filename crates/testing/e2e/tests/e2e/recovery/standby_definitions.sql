@@ -74,6 +74,7 @@ ALTER TABLE items ALTER id TYPE numeric;
 REINDEX TABLE CONCURRENTLY items;
 CREATE INDEX ON items USING gin (code gin_trgm_ops);
 CREATE INDEX ON items (code COLLATE german);
+DELETE FROM items WHERE id = 100; CREATE UNIQUE INDEX ON items (lower(code)); DELETE FROM items WHERE id = 101;
 UPDATE items SET weight = 'heavy' WHERE id < 20; DELETE FROM items WHERE id > 290;
 RESET atoll.online_ddl_threshold;
 

@@ -1,4 +1,4 @@
-//! Tests of index builds that merge sorted entries while writers continue.
+//! Tests of index builds that write only entries, while writers continue or wait.
 
 use atoll_e2e::cluster::Cluster;
 use atoll_e2e::rng::Rng;
@@ -154,8 +154,13 @@ fn check_derived_indexes(client: &mut Client, table: &str) {
     }
 }
 
+/// The two ways to build an index on `d`. `#` stands for its method and keys.
+const ONLINE: &str = "CREATE INDEX CONCURRENTLY ON d USING #";
+const BLOCKING: &str = "BEGIN; SET LOCAL atoll.online_ddl_threshold = 0; INSERT INTO d (id, body) VALUES (0, 'a');
+    CREATE INDEX ON d USING #; DELETE FROM d WHERE id = 0; COMMIT";
+
 /// Builds indexes on rows, of which every twentieth has large values, and then changes those rows.
-fn check_derived_builds(server: &dyn Server, after_builds: impl FnOnce()) {
+fn check_derived_builds(server: &dyn Server, build: &str, after_builds: impl FnOnce()) {
     let mut client = connect(server);
     run(
         &mut client,
@@ -172,7 +177,7 @@ fn check_derived_builds(server: &dyn Server, after_builds: impl FnOnce()) {
          FROM generate_series(1, 200) g, repeat('xyz ', CASE WHEN g % 20 = 0 THEN 2000 ELSE 1 END) pad",
     );
     for (keys, _) in DERIVED {
-        run(&mut client, &format!("CREATE INDEX CONCURRENTLY ON d USING {keys}"));
+        run(&mut client, &build.replace('#', keys));
     }
     run(&mut client, "REINDEX TABLE d");
     after_builds();
@@ -194,9 +199,18 @@ fn check_derived_builds(server: &dyn Server, after_builds: impl FnOnce()) {
 
 #[test]
 fn online_builds_write_no_row() {
+    check_builds_write_no_row(ONLINE);
+}
+
+#[test]
+fn blocking_builds_write_no_row() {
+    check_builds_write_no_row(BLOCKING);
+}
+
+fn check_builds_write_no_row(build: &str) {
     let atoll = Atoll::start();
     let updates = || atoll.metric(r#"database_writes_total{site="main",operation="update"}"#);
-    check_derived_builds(&atoll, || assert_eq!(updates(), 0.0));
+    check_derived_builds(&atoll, build, || assert_eq!(updates(), 0.0));
     assert!(updates() > 0.0);
 
     let mut client = connect(&atoll);
@@ -409,7 +423,67 @@ fn expression_fails_for_a_row_that_moves_during_the_build() {
 #[test]
 fn derived_values_reach_all_members() {
     let cluster = Cluster::start(3);
-    check_derived_builds(cluster.node(2), || ());
+    check_derived_builds(cluster.node(2), ONLINE, || ());
+}
+
+#[test]
+fn blocking_builds_reach_all_members_and_check_all_fragments() {
+    let cluster = Cluster::start(3);
+    // Background jobs can update a few rows too.
+    check_derived_builds(cluster.node(2), BLOCKING, || assert!(updated_rows(&cluster) < 100));
+
+    let client = &mut connect(cluster.node(3));
+    run(client, "CREATE TABLE t (id int PRIMARY KEY, s text) WITH (fragments = 3)");
+    run(client, "INSERT INTO t SELECT g, 'S' || g FROM generate_series(1, 100) g");
+    run(client, "SET atoll.online_ddl_threshold = 0");
+    for parameters in ["WITH (global = false)", ""] {
+        let create = format!("CREATE UNIQUE INDEX i ON t (lower(s)) {parameters}");
+        // Some of these twins are in another fragment.
+        for twin in 1..=4 {
+            run(client, &format!("BEGIN; INSERT INTO t VALUES (0, 's{twin}')"));
+            assert_eq!(expect_sql_error(client, &create).0, "23505", "{create}");
+            run(client, "ROLLBACK");
+        }
+        let before = updated_rows(&cluster);
+        run(client, &format!("BEGIN; LOCK TABLE t; {create}; COMMIT"));
+        assert!(updated_rows(&cluster) - before < 100, "{create}");
+        for twin in 1..=4 {
+            assert_eq!(expect_sql_error(client, &format!("INSERT INTO t VALUES (0, 's{twin}')")).0, "23505");
+        }
+        assert_eq!(verify_findings(client, "VERIFY TABLE t"), Vec::<String>::new());
+        run(client, "DROP INDEX i");
+    }
+}
+
+#[test]
+fn blocking_build_sees_the_writes_of_its_transaction() {
+    const CREATE: &str = "CREATE UNIQUE INDEX i ON t (lower(s), (100 / n))";
+    let atoll = Atoll::start();
+    let updates = || atoll.metric(r#"database_writes_total{site="main",operation="update"}"#);
+    let client = &mut connect(&atoll);
+    run(client, "SET atoll.online_ddl_threshold = 1000");
+    // Only the transaction knows that this table is large.
+    run(
+        client,
+        "BEGIN; CREATE TABLE t (id int PRIMARY KEY, n int, s text) PARTITION BY RANGE (id);
+         CREATE TABLE a PARTITION OF t FOR VALUES FROM (0) TO (1000);
+         CREATE TABLE b PARTITION OF t FOR VALUES FROM (1000) TO (3000);
+         INSERT INTO t SELECT g, 1, 'S' || g FROM generate_series(1, 2000) g",
+    );
+    run(client, "SAVEPOINT loaded; INSERT INTO t VALUES (0, 0, 'zero')");
+    assert_eq!(expect_sql_error(client, CREATE).0, "22012");
+    for twin in ["s7", "s1007"] {
+        run(client, &format!("ROLLBACK TO loaded; INSERT INTO t VALUES (0, 1, '{twin}')"));
+        assert_eq!(expect_sql_error(client, CREATE).0, "23505");
+        assert_eq!(client.detail_and_hint().trim(), format!("Key (lower(s), 100 / n)=({twin}, 100) is duplicated."));
+    }
+
+    let before = updates();
+    run(client, &format!("ROLLBACK TO loaded; {CREATE}; CREATE UNIQUE INDEX ON b (length(s), id)"));
+    run(client, "DELETE FROM t WHERE id = 8; INSERT INTO t VALUES (0, 1, 's8'); COMMIT");
+    assert_eq!(updates(), before);
+    assert_eq!(expect_sql_error(client, "INSERT INTO t VALUES (8, 1, 's1007')").0, "23505");
+    assert_eq!(verify_findings(client, "VERIFY TABLE t"), Vec::<String>::new());
 }
 
 /// Returns the number of rows that the nodes have updated, at all sites together.
