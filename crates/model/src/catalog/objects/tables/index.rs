@@ -1,8 +1,8 @@
 //! Relates the stored indexes of a table to their declarations.
 
 use crate::{
-    CollatedOrder, ColumnId, Deferral, FragmentBounds, Fragmentation, HiddenValue, Index, IndexDefinition, IndexId,
-    IndexKey, KeyEncoding, KeySource, NewIndex, SqlType, Table, Value,
+    CollatedOrder, CollationRef, ColumnId, Deferral, FragmentBounds, Fragmentation, HiddenValue, Index,
+    IndexDefinition, IndexId, IndexKey, KeyEncoding, KeySource, NewIndex, SqlType, Table, Value,
 };
 use std::borrow::Cow;
 use std::ops::Range;
@@ -141,12 +141,20 @@ impl Table {
             _ => return false,
         };
         self.key_positions_of(key).into_iter().map(|position| &self.columns[position]).all(|column| {
+            // An expression or a declared type can have a collation, or values, that the column does not record.
+            let is_plain = !column.hidden && column.declared.is_none();
             let compares_alike = match &column.ty {
+                // The catalog rejects a list key whose collation is nondeterministic, and a range key that follows the
+                // locale of its database.
+                SqlType::Text | SqlType::Varchar(_) if is_plain => {
+                    is_list || column.collation.as_ref().is_none_or(is_c_collation)
+                }
                 // An earlier release has placed `bpchar` expressions with their trailing spaces, which guards ignore.
                 SqlType::Text if column.hidden && *bounds == FragmentBounds::Default => false,
                 // The database's collation can order strings differently, but is deterministic.
                 SqlType::Text | SqlType::Varchar(_) => is_list && column.collation.is_none(),
                 SqlType::Bool | SqlType::Uuid => true,
+                other if matches!(other.base(), SqlType::Numeric(_) | SqlType::Time(_)) => is_plain,
                 other => other.integer_limits().is_some() || other.is_date_or_timestamp(),
             };
             compares_alike && column.has_stored_order()
@@ -255,4 +263,8 @@ impl Table {
         self.indexes.iter().any(|index| !index.hidden.is_empty())
             || self.columns.iter().any(|column| column.expression.is_some())
     }
+}
+
+fn is_c_collation(collation: &CollationRef) -> bool {
+    matches!(collation, CollationRef::BuiltIn(name) if name == "C" || name == "POSIX")
 }

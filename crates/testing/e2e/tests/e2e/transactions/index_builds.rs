@@ -318,6 +318,46 @@ fn builds_and_transfers_of_the_indexes_of_a_partition_write_no_row() {
     check_partition_indexes(client, "restored");
 }
 
+/// The type of a partition key, its strategy, the bounds of a partition, two keys within them and two keys outside.
+const PARTITION_KEYS: [(&str, &str, &str, [&str; 4]); 7] = [
+    ("text", "RANGE", "FROM ('A') TO ('b')", ["A", "Zebra", "b", "Äpfel"]),
+    ("varchar(9) COLLATE \"C\"", "RANGE", "FROM ('A') TO ('b')", ["A", "a ", "b", ""]),
+    ("text COLLATE \"de-x-icu\"", "LIST", "IN ('a', 'ä')", ["a", "ä", "A", "a\u{308}"]),
+    ("numeric", "RANGE", "FROM (1.5) TO (10)", ["1.50", "9.999999999999999999999", "10.0", "NaN"]),
+    ("numeric(5, 2)", "RANGE", "FROM (-1) TO (2.5)", ["-1.004", "2.494", "-1.005", "2.495"]),
+    ("numeric", "LIST", "IN (1.0, 20)", ["1", "20.00", "1.01", "2"]),
+    ("time", "RANGE", "FROM ('09:00') TO ('24:00')", ["09:00", "23:59:59.999999", "08:59:59.999999", "24:00"]),
+];
+
+#[test]
+fn index_of_a_partition_writes_no_row_for_keys_that_compare_like_their_placement() {
+    let atoll = Atoll::start();
+    let updates = || atoll.metric(r#"database_writes_total{site="main",operation="update"}"#);
+    let client = &mut connect(&atoll);
+    for (ty, strategy, bounds, keys) in PARTITION_KEYS {
+        run(client, &format!("CREATE TABLE t (id int PRIMARY KEY, k {ty}, n int) PARTITION BY {strategy} (k)"));
+        run(client, &format!("CREATE TABLE a PARTITION OF t FOR VALUES {bounds}"));
+        run(client, "CREATE TABLE rest PARTITION OF t DEFAULT");
+        for (id, key) in keys.iter().enumerate() {
+            run(client, &format!("INSERT INTO t VALUES ({id}, '{key}', {id} % 2)"));
+        }
+        let before = updates();
+        run(client, "CREATE UNIQUE INDEX CONCURRENTLY i ON a (n)");
+        assert_eq!(updates(), before, "{ty}");
+        assert_eq!(verify_findings(client, "VERIFY TABLE t"), Vec::<String>::new(), "{ty}");
+
+        // The rows outside have the same values of `n`, and must not take the entries with them.
+        run(client, "DELETE FROM rest");
+        for (n, key) in keys[..2].iter().enumerate() {
+            assert_eq!(expect_sql_error(client, &format!("INSERT INTO t VALUES (9, '{key}', {n})")).0, "23505", "{ty}");
+        }
+        run(client, &format!("INSERT INTO t VALUES (2, '{}', 0), (3, '{}', 1)", keys[2], keys[3]));
+        run(client, "SET enable_seqscan = off");
+        assert_eq!(rows(client, "SELECT id FROM a WHERE n IN (0, 1) ORDER BY -id"), ["1", "0"], "{ty}");
+        run(client, "RESET enable_seqscan; DROP TABLE t");
+    }
+}
+
 /// A database, its options, the collation of a column, and that column's lowercase form of `IΣ`.
 const CASE_MAPPINGS: [(&str, &str, &str, &str); 4] = [
     ("english", "LOCALE 'en_US.UTF-8'", "", "iσ"),
