@@ -8,7 +8,7 @@ use super::backend::{
 };
 use super::machine::Machine;
 use super::program::Program;
-use super::scalar;
+use super::{expression, scalar};
 use crate::algebra::{ColumnId, Expr, Table};
 use crate::functions::Environment;
 use crate::types::Datum;
@@ -65,12 +65,24 @@ pub fn evaluate_rows(
 /// # Errors
 /// Those of the expression.
 pub fn evaluate_row(expr: &Expr, row: &[Datum], environment: &dyn Environment) -> Result<Datum> {
+    with_row(row, environment, |m| scalar::evaluate(m, expr))
+}
+
+/// Like [`evaluate_row`], for a condition. As in a filter, an AND ends at an operand that is false or NULL.
+///
+/// # Errors
+/// Those of the condition.
+pub fn is_true_for_row(condition: &Expr, row: &[Datum], environment: &dyn Environment) -> Result<bool> {
+    with_row(row, environment, |m| expression::is_true_now(m, condition))
+}
+
+fn with_row<T>(row: &[Datum], environment: &dyn Environment, run: impl FnOnce(&mut Machine<'_>) -> T) -> T {
     let mut backend = Detached;
     let mut m = Machine::new(row.len(), &[], &mut backend, environment);
     for (column, value) in (0..).zip(row) {
         m.set(ColumnId(column), value.clone());
     }
-    scalar::evaluate(&mut m, expr)
+    run(&mut m)
 }
 
 /// The backend of relations that read no table and call no session function.

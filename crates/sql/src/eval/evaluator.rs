@@ -63,6 +63,14 @@ impl<'a> Evaluator<'a> {
     pub async fn evaluate(&mut self, expr: &'a Expr) -> Result<Datum> {
         expression::evaluate(&mut self.0, expr).await
     }
+
+    /// Tests a condition as a filter does: an AND ends at an operand that is false or NULL.
+    ///
+    /// # Errors
+    /// Those of the condition and the backend.
+    pub async fn is_true(&mut self, condition: &'a Expr) -> Result<bool> {
+        expression::is_true(&mut self.0, condition).await
+    }
 }
 
 /// Evaluates an expression that reads no column and does not [wait](Expr::may_wait).

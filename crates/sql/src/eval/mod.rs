@@ -68,7 +68,7 @@ pub use backend::{
     Meter, Restriction, RowEvent, RowId, ScanRequest, SpillFile, Spilling, StoredRow, TableRows, TableSize, Triggers,
     WriteBatches, Writes,
 };
-pub use detached::{Detached, evaluate_row, evaluate_rows};
+pub use detached::{Detached, evaluate_row, evaluate_rows, is_true_for_row};
 pub use evaluator::{Evaluator, constant_restriction, evaluate_constant, evaluate_in_place};
 pub use fold::{Constants, SessionCall};
 pub use jsonb_kernel::{JsonbKernel, JsonbResult};

@@ -256,7 +256,7 @@ impl<'a> Computer<'a> {
 /// Evaluates the keys of an index, unless the row does not satisfy its predicate.
 async fn member_keys<'e>(evaluator: &mut Evaluator<'e>, index: &'e ComputedIndex) -> Result<Option<Vec<Datum>>> {
     if let Some(predicate) = &index.predicate
-        && evaluator.evaluate(predicate).await? != Datum::Bool(true)
+        && !evaluator.is_true(predicate).await?
     {
         return Ok(None);
     }

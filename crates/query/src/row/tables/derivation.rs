@@ -9,7 +9,7 @@ use atoll_model::datetime::XmlInput;
 use atoll_model::derived_values::Derivation;
 use atoll_model::{Column, Error, ErrorKind, Index, Result, Table, Value};
 use atoll_sql::algebra::{ComputedIndex, Expr};
-use atoll_sql::eval::evaluate_row;
+use atoll_sql::eval::{evaluate_row, is_true_for_row};
 use atoll_sql::functions::Environment;
 use atoll_sql::types::{Datum, Settings, TimestampTz, Type};
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -68,12 +68,13 @@ impl Derivation for IndexDerivation {
             row[input.number] = datums::from_column(value, &input.column, &input.ty)?;
         }
         let environment = BoundedEnvironment::default();
-        let evaluate = |expr: &Expr| evaluate_row(expr, &row, &environment);
+        // A guard is NULL for a row whose partition key is NULL. The partition's own condition must not see that row.
         if let Some(predicate) = &self.bound.predicate
-            && evaluate(predicate)? != Datum::Bool(true)
+            && !is_true_for_row(predicate, &row, &environment)?
         {
             return Ok(vec![Value::Null; self.index.hidden.len()]);
         }
+        let evaluate = |expr: &Expr| evaluate_row(expr, &row, &environment);
         let keys = self.bound.keys.iter().map(|key| evaluate(key.collation_key.as_ref().unwrap_or(&key.expr)));
         let keys = keys.collect::<Result<Vec<_>>>()?;
         self.index.hidden.iter().map(|(_, content)| hidden_value(&self.index, &self.bound, *content, &keys)).collect()

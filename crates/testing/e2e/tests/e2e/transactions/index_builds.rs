@@ -358,6 +358,25 @@ fn index_of_a_partition_writes_no_row_for_keys_that_compare_like_their_placement
     }
 }
 
+#[test]
+fn condition_of_an_index_of_a_partition_skips_rows_without_a_partition_key() {
+    let atoll = Atoll::start();
+    let client = &mut connect(&atoll);
+    run(
+        client,
+        "CREATE TABLE t (id int PRIMARY KEY, k int, n int) PARTITION BY LIST (k);
+         CREATE TABLE a PARTITION OF t FOR VALUES IN (1);
+         CREATE TABLE rest PARTITION OF t DEFAULT",
+    );
+    run(client, "BEGIN; SET LOCAL atoll.online_ddl_threshold = 0; INSERT INTO t VALUES (1, 1, 5), (2, NULL, 0)");
+    run(client, "CREATE UNIQUE INDEX ON a (n) WHERE 100 / n > 1");
+    run(client, "INSERT INTO t VALUES (3, NULL, 0); COMMIT");
+    assert_eq!(atoll.metric(r#"database_writes_total{site="main",operation="update"}"#), 0.0);
+    assert_eq!(expect_sql_error(client, "INSERT INTO t VALUES (4, 1, 5)").0, "23505");
+    assert_eq!(expect_sql_error(client, "INSERT INTO t VALUES (4, 1, 0)").0, "22012");
+    assert_eq!(verify_findings(client, "VERIFY TABLE t"), Vec::<String>::new());
+}
+
 /// A database, its options, the collation of a column, and that column's lowercase form of `IΣ`.
 const CASE_MAPPINGS: [(&str, &str, &str, &str); 4] = [
     ("english", "LOCALE 'en_US.UTF-8'", "", "iσ"),
