@@ -545,6 +545,38 @@ fn blocking_build_sees_the_writes_of_its_transaction() {
     assert_eq!(verify_findings(client, "VERIFY TABLE t"), Vec::<String>::new());
 }
 
+#[test]
+fn blocking_builds_follow_savepoints_and_snapshots() {
+    let atoll = Atoll::start();
+    let updates = || atoll.metric(r#"database_writes_total{site="main",operation="update"}"#);
+    let client = &mut connect(&atoll);
+    run(client, "CREATE TABLE t (id int PRIMARY KEY, n int, s text) WITH (fragments = 3)");
+    run(client, "INSERT INTO t SELECT g, nullif(g, 1), 'S' || g FROM generate_series(1, 50) g");
+    run(client, "SET atoll.online_ddl_threshold = 0");
+
+    run(client, "BEGIN ISOLATION LEVEL REPEATABLE READ; DELETE FROM t WHERE id = 50");
+    run(&mut connect(&atoll), "DELETE FROM t WHERE id = 49");
+    assert_eq!(expect_sql_error(client, "CREATE INDEX ON t (lower(s))").0, "40001");
+    run(client, "ROLLBACK");
+
+    // The second index takes the numbers of the first.
+    let before = updates();
+    run(client, "BEGIN; DELETE FROM t WHERE id = 2; SAVEPOINT unindexed");
+    run(client, "CREATE UNIQUE INDEX i ON t (upper(s)); DELETE FROM t WHERE id = 3; ROLLBACK TO unindexed");
+    run(client, "CREATE UNIQUE INDEX i ON t (lower(s))");
+    run(client, "ALTER TABLE t ADD UNIQUE NULLS NOT DISTINCT (n), ADD UNIQUE NULLS NOT DISTINCT (s, n)");
+    run(client, "COMMIT");
+    assert_eq!(updates(), before);
+
+    run(client, "BEGIN; UPDATE t SET s = 'Earlier' WHERE id = 4; CREATE INDEX ON t (upper(s))");
+    run(client, "UPDATE t SET s = 'Later' WHERE id = 5; UPDATE t SET n = -n WHERE id = 6; COMMIT");
+    for row in ["0, 's3'", "0, 'earlier'", "0, 'later'", "NULL, 'new'", "-6, 'new'"] {
+        assert_eq!(expect_sql_error(client, &format!("INSERT INTO t VALUES (0, {row})")).0, "23505", "{row}");
+    }
+    run(client, "INSERT INTO t VALUES (-2, 2, 's2'), (-4, 6, 's4'), (-5, 0, 's5')");
+    assert_eq!(verify_findings(client, "VERIFY TABLE t"), Vec::<String>::new());
+}
+
 /// Returns the number of rows that the nodes have updated, at all sites together.
 fn updated_rows(cluster: &Cluster) -> u64 {
     let mut total = 0;
