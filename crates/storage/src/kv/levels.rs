@@ -135,6 +135,11 @@ impl Levels {
         self.top().filter(|top| *top == LAST_LEVEL - 1 && self.is_small()).map(Step::MergeDown)
     }
 
+    /// Returns the size of all levels but the last.
+    pub(super) fn upper_bytes(&self) -> u64 {
+        self.bytes[..LAST_LEVEL].iter().sum()
+    }
+
     /// Returns true if one job may rewrite the last two levels.
     pub(super) fn is_small(&self) -> bool {
         self.bytes[LAST_LEVEL - 1] + self.bytes[LAST_LEVEL] <= MAX_REWRITE_BYTES

@@ -26,6 +26,7 @@ mod compactor;
 mod cursor;
 mod damage;
 mod deferred;
+mod dense_ranges;
 mod error;
 mod export;
 mod format;

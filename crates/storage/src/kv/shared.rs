@@ -101,6 +101,7 @@ impl Shared {
             gaps: Gaps::default(),
             skips: SkipCounts::default(),
             kept_tombstones: AtomicU64::new(0),
+            searched_tombstones: AtomicU64::new(0),
             level_0_runs: AtomicUsize::new(0),
         });
         self.load_sizes(&space)?;

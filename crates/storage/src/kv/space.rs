@@ -30,8 +30,10 @@ pub struct Space {
     pub(crate) damage: Arc<Damage>,
     pub(super) gaps: Gaps,
     pub(super) skips: SkipCounts,
-    /// The number of tombstones that the last [cleanup](super::cleanup) has left.
+    /// The number of tombstones that the last [cleanup](super::cleanup) could not drop.
     pub(super) kept_tombstones: AtomicU64,
+    /// The number of tombstones with which a search for dense ranges was last in vain.
+    pub(super) searched_tombstones: AtomicU64,
     /// The number of runs in level 0 at the last commit or delay. Writers read it without the lock of the tree.
     pub(super) level_0_runs: AtomicUsize,
 }
