@@ -12,6 +12,7 @@
 //! | makes a statement wait for a resource | [`waits::during`] |
 //! | counts a resource against the limits of a role | [`current_account`] |
 //! | does bulk work on a thread of its own | [`BulkThread`] |
+//! | slows the writers that cause a backlog | [`RecentWriters`] |
 //!
 //! Invariant: until [`start`] is called, no task moves, and no thread yields or rests. Simulated nodes rely on that.
 
@@ -30,6 +31,7 @@ mod thread;
 mod wait_events;
 pub mod waits;
 mod work;
+mod writers;
 mod yielding;
 
 pub use account::{RoleAccount, RoleTerms, RoleUsage};
@@ -43,3 +45,4 @@ pub use steps::step;
 pub use task::{admitted, become_bulk, inherit, pace, paced, yield_now};
 pub use thread::{BulkThread, Priority};
 pub use work::{Owner, OwnerHandle, Ticket, Work, current_owner, mark_committing};
+pub use writers::{RecentWriters, WriteSampler};
