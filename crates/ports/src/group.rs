@@ -29,6 +29,9 @@ pub const RESTORE_COUNT: FragmentId = FragmentId(0);
 /// The bit that is set in the IDs that a group's tables have on its members. No catalog assigns such an ID.
 pub const MEMBER_TABLE_BIT: u32 = 1 << 31;
 
+/// The name of a member's log table, without the name of its group.
+pub const LOG_TABLE_PREFIX: &str = "log of replica group ";
+
 /// The status of a replica group, as reported by its driver.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct GroupInfo {

@@ -38,12 +38,13 @@ use atoll_macros::dyn_async;
 use atoll_model::derived_values::{self, BindDerivation};
 use atoll_model::vector_search::GraphStatus;
 use atoll_model::{
-    ColumnId, ColumnMask, CommitTime, Error, ErrorKind, FragmentId, IndexId, Result, Row, SiteEngine, SiteId, Table,
-    Timestamp, Value,
+    ColumnId, ColumnMask, CommitTime, Error, ErrorKind, FragmentId, IndexId, OUTBOX_NAME, Result, Row, SiteEngine,
+    SiteId, Table, Timestamp, Value,
 };
 use atoll_ports::exchange::{BranchViews, ViewRegistry};
 use atoll_ports::group::{
-    LogRequest, LogResponse, MEMBER_TABLE_BIT, MemberId, MemberWatch, PhysicalRequest, PhysicalResponse, RESTORE_COUNT,
+    LOG_TABLE_PREFIX, LogRequest, LogResponse, MEMBER_TABLE_BIT, MemberId, MemberWatch, PhysicalRequest,
+    PhysicalResponse, RESTORE_COUNT,
 };
 use atoll_ports::session::BatchStream;
 use atoll_ports::site::{
@@ -518,14 +519,14 @@ impl EmbeddedBranch {
             self.engine.leaderless_replica(replica)?.write(&self.txn, self.lock_wait(), changes, request).await
         } else {
             let (space, codec) = self.space_and_codec(replica)?;
+            let inserts = changes.iter().filter(|change| matches!(change, Change::Insert(_))).count();
             if replica.table.id.0 & MEMBER_TABLE_BIT == 0 {
                 let target = ReplicaRef { codec: &codec, space: &space, fragment: replica.fragment.0 };
-                let inserts = changes.iter().filter(|change| matches!(change, Change::Insert(_))).count();
                 self.engine.storage.segments.note_load(target, inserts);
-                // The other rows were counted when they were locked.
-                if let Some(delay) = space.write_delay(inserts) {
-                    wait_for_compaction(delay).await;
-                }
+            }
+            // The other rows were counted when they were locked.
+            if let Some(delay) = write_delay(&space, replica, inserts) {
+                wait_for_compaction(delay).await;
             }
             codec.apply(self.fragment_context(&space, replica, self.lock_wait()), &changes).await
         };
@@ -564,6 +565,14 @@ impl EmbeddedBranch {
     ) -> WriteContext<'a> {
         WriteContext { txn: &self.txn, space, fragment: replica.fragment.0, wait }
     }
+}
+
+/// See [`Space::write_delay`]. An outbox and a log table have no delay, because the writers of all tables need them.
+#[inline]
+fn write_delay(space: &Space, replica: &Replica, rows: usize) -> Option<Duration> {
+    let delay = space.write_delay(replica.fragment.0, rows)?;
+    let name = replica.table.name.as_str();
+    (name != OUTBOX_NAME && !name.starts_with(LOG_TABLE_PREFIX)).then_some(delay)
 }
 
 /// Slows a writer that outruns compaction. The future is boxed, because that of every write would have room for it.
@@ -637,7 +646,7 @@ impl Branch for EmbeddedBranch {
         wait: LockWait,
     ) -> Result<Vec<LockedRow>> {
         let (space, codec) = self.space_and_codec_for_lock(replica)?;
-        if let Some(delay) = space.write_delay(keys.len()) {
+        if let Some(delay) = write_delay(&space, replica, keys.len()) {
             wait_for_compaction(delay).await;
         }
         let lock_wait = if wait == LockWait::Wait { self.lock_wait() } else { kv::LockWait::Never };
@@ -663,6 +672,11 @@ impl Branch for EmbeddedBranch {
         lock_mode: LockMode,
     ) -> Result<Option<Row>> {
         let (space, codec) = self.space_and_codec_for_lock(replica)?;
+        // An upsert locks its rows here.
+        let rows = usize::from(matches!(lock_mode, LockMode::NoKeyExclusive | LockMode::Exclusive));
+        if let Some(delay) = write_delay(&space, replica, rows) {
+            wait_for_compaction(delay).await;
+        }
         let index = index.map_or(0, |IndexId(id)| id);
         codec
             .find_unique(

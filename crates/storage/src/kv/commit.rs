@@ -20,9 +20,10 @@
 //!
 //! Checked in `publish`. Tests: `killed_processes_lose_no_acknowledged_commit`, `rejects_changes_from_older_epochs`.
 
-use super::backpressure::{Backlog, MIN_LOGGED_STALL};
+use super::backpressure::{Admission, MIN_LOGGED_STALL};
 use super::builds::Builds;
 use super::bulk;
+use super::debt::{entry_bytes, sampler_for};
 use super::deferred::{Deferred, Wait};
 use super::error::{lsm_error, panic_text};
 use super::ingestion::Ingestion;
@@ -34,7 +35,6 @@ use super::record_file::RecordFile;
 use super::request::{Durability, Request, Task, shutdown};
 use super::responder::Responder;
 use super::shared::Shared;
-use super::site_writes::SiteWriteSet;
 use super::space::{CLOCK_KEY, EPOCH_KEY, size_prefix};
 use super::stamped::finalize_key;
 use super::stats::Deltas;
@@ -47,6 +47,7 @@ use super::writes::WriteSet;
 use crate::delay::delay_point;
 use crate::disk_space::available_space;
 use atoll_model::{CommitTime, Error, ErrorKind, Result, clock, costly_invariant, invariant, probes};
+use atoll_scheduler::WriteSampler;
 use fjall::{OwnedWriteBatch, PersistMode, Slice};
 use std::collections::HashSet;
 use std::iter;
@@ -85,6 +86,7 @@ struct Round {
     finished: Vec<(Arc<str>, u32)>,
     /// The files of those records, which are deleted once the round is durable.
     finished_files: Vec<RecordFile>,
+    admission: Admission,
 }
 
 impl Round {
@@ -102,6 +104,8 @@ pub(crate) struct Committer {
     history: History,
     prepared: PreparedSet,
     deferred: Deferred,
+    /// Chooses the journaled writes by which the debt of the trees is attributed.
+    sampler: WriteSampler,
     builds: Builds,
     responder: Responder,
     /// The versions of the trees in the last published snapshot.
@@ -119,8 +123,9 @@ pub(crate) struct Committer {
 }
 
 impl Committer {
-    /// Creates a committer for `epoch` whose timestamps are all above `floor`.
-    pub(crate) fn new(floor: u64, epoch: u64) -> Self {
+    /// Creates a committer for `epoch` whose timestamps are all above `floor`. `memtable_bytes` is the size of a
+    /// site's memtable.
+    pub(crate) fn new(floor: u64, epoch: u64, memtable_bytes: u64) -> Self {
         let mut committer = Committer {
             clock: floor,
             lease: 0,
@@ -128,6 +133,7 @@ impl Committer {
             history: History::default(),
             prepared: PreparedSet::default(),
             deferred: Deferred::default(),
+            sampler: sampler_for(memtable_bytes),
             builds: Builds::default(),
             responder: Responder::default(),
             trees: TreeVersions::default(),
@@ -230,7 +236,8 @@ impl Committer {
         self.refresh_free_space(shared);
         self.clock = self.clock.max(shared.min_clock.load(Ordering::Relaxed));
         let accepted = Vec::with_capacity(group.len());
-        let mut round = Round { accepted, prepared: vec![], finished: vec![], finished_files: vec![] };
+        let admission = Admission::default();
+        let mut round = Round { accepted, prepared: vec![], finished: vec![], finished_files: vec![], admission };
         for mut request in group {
             match self.accept(shared, &mut round, &mut request) {
                 Ok(None) => round.accepted.push((self.tick(), request)),
@@ -314,20 +321,16 @@ impl Committer {
     }
 
     /// Returns the running build, the backlog or the commit for which a request must wait, if there is one.
-    fn wait_before_validation(&self, shared: &Shared, request: &Request) -> Result<Option<Wait>> {
+    fn wait_before_validation(&self, shared: &Shared, round: &mut Round, request: &Request) -> Result<Option<Wait>> {
         let Some(writes) = self.committed_writes(request) else { return Ok(None) };
         if writes.ingestion().is_some_and(|ingestion| ingestion.is_running()) {
             return Ok(Some(Wait::Ingestion));
         }
-        for SiteWriteSet { space, .. } in writes.parts() {
-            if let Some(backlog) = self.deferred.backlog_of(space) {
-                return Ok(Some(Wait::Backlog(space.clone(), backlog)));
-            }
-            if let Some(backlog) = Backlog::of_site(&shared.compactor, space) {
-                probes::rare("store: a commit waits for a crowded tree");
-                shared.compactor.check().map_err(|error| disable_writes(shared, &error))?;
-                return Ok(Some(Wait::Backlog(space.clone(), backlog)));
-            }
+        let crowded =
+            round.admission.check(&shared.compactor, writes).map_err(|error| disable_writes(shared, &error))?;
+        if let Some((tree, backlog)) = crowded {
+            probes::rare("store: a commit waits for a crowded tree");
+            return Ok(Some(Wait::Backlog(tree, backlog)));
         }
         let wait = self.deferred.precedes(writes).then_some(Wait::EarlierCommit);
         Ok(wait.inspect(|_| probes::rare("store: a request waits for a deferred writer of its keys")))
@@ -397,7 +400,7 @@ impl Committer {
             probes::rare("store: a request of an old epoch is rejected");
             return Err(coordinator_changed(epoch, self.epoch));
         }
-        if let Some(wait) = self.wait_before_validation(shared, request)? {
+        if let Some(wait) = self.wait_before_validation(shared, round, request)? {
             return Ok(Some(wait));
         }
         self.check_disk_space(shared, request)?;
@@ -578,8 +581,8 @@ impl Committer {
     fn record_undo(&mut self, shared: &Shared, round: &Round) -> fjall::Result<(OwnedWriteBatch, Option<u64>)> {
         let first_stamp = round.accepted[0].0;
         let free_bytes = self.space_left;
-        let Shared { db, compactor, metadata, undo, options, .. } = shared;
-        let context = RecorderContext { db, compactor, metadata, undo, options };
+        let Shared { db, compactor, metadata, undo, undo_debt, options, .. } = shared;
+        let context = RecorderContext { db, compactor, metadata, undo, undo_debt, options };
         let before = shared.published.load_full();
         let has_built_changes = round.ingestions().any(Ingestion::has_changes);
         let write_ahead = |mut batch: OwnedWriteBatch| {
@@ -643,6 +646,9 @@ impl Committer {
         for (timestamp, request) in accepted {
             for part in request.writes.parts() {
                 for (key, payload) in part.journaled().iter() {
+                    if let Some(samples) = self.sampler.count(entry_bytes(key, payload)) {
+                        part.space.record_writer(key, samples, true);
+                    }
                     match payload {
                         Some(payload) => {
                             let value = stamped(*timestamp, payload, &mut self.scratch);

@@ -5,13 +5,13 @@
 //! writes without them may have stopped waiting for its commit.
 //! Tests: `crowded_tree_delays_only_its_own_commits`, `writer_without_locks_is_not_overtaken_on_its_keys`.
 
-use super::backpressure::{Backlog, MIN_LOGGED_STALL};
+use super::backpressure::MIN_LOGGED_STALL;
+use super::debt::Backlog;
 use super::ingestion::share_key;
 use super::request::Request;
-use super::space::Space;
 use super::writes::WriteSet;
+use fjall::Keyspace;
 use std::collections::VecDeque;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
@@ -25,16 +25,14 @@ pub(super) enum Wait {
     Ingestion,
     /// A deferred commit of the same key.
     EarlierCommit,
-    /// A tree that accepts no commits.
-    Backlog(Arc<Space>, Backlog),
+    /// A tree whose debt it would add to.
+    Backlog(Keyspace, Backlog),
 }
 
 #[derive(Default)]
 pub(super) struct Deferred {
     /// In the order of their arrival.
     requests: Vec<Request>,
-    /// The indexes of the spaces for whose backlog they wait.
-    crowded: Vec<(u32, Backlog)>,
     /// The number of resumed requests that are still at the front of the committer's queue.
     resumed: usize,
     resume_at: Option<Instant>,
@@ -42,11 +40,6 @@ pub(super) struct Deferred {
 }
 
 impl Deferred {
-    /// Returns the backlog of a space if a request is waiting for it.
-    pub(super) fn backlog_of(&self, space: &Space) -> Option<Backlog> {
-        self.crowded.iter().find(|(index, _)| *index == space.index).map(|(_, backlog)| *backlog)
-    }
-
     /// Returns true if a deferred commit without locks writes one of the same keys.
     pub(super) fn precedes(&self, writes: &WriteSet) -> bool {
         let mut unlocked = self.requests.iter().filter(|earlier| earlier.locks.is_empty());
@@ -57,21 +50,16 @@ impl Deferred {
         let now = Instant::now();
         match wait {
             Wait::Ingestion | Wait::EarlierCommit => request.stalled_since = None,
-            Wait::Backlog(space, backlog) => {
-                self.record_stall(&mut request, &space, backlog, now);
-                if self.backlog_of(&space).is_none() {
-                    self.crowded.push((space.index, backlog));
-                }
-            }
+            Wait::Backlog(tree, backlog) => self.record_stall(&mut request, &tree, backlog, now),
         }
         self.requests.push(request);
         self.resume_at.get_or_insert(now + POLL_INTERVAL);
     }
 
-    fn record_stall(&mut self, request: &mut Request, space: &Space, backlog: Backlog, now: Instant) {
+    fn record_stall(&mut self, request: &mut Request, tree: &Keyspace, backlog: Backlog, now: Instant) {
         let waited = now - *request.stalled_since.get_or_insert(now);
         if waited >= MIN_LOGGED_STALL && self.logged_at.is_none_or(|logged_at| now - logged_at >= LOG_INTERVAL) {
-            backlog.log_stall(&space.keyspace, waited);
+            backlog.log_stall(tree, waited);
             self.logged_at = Some(now);
         }
     }
@@ -80,7 +68,6 @@ impl Deferred {
     /// to call again, unless there are no requests.
     pub(super) fn resume(&mut self, queue: &mut VecDeque<Request>) -> Option<Instant> {
         if self.resume_at.take_if(|due| *due <= Instant::now()).is_some() {
-            self.crowded.clear();
             self.resumed += self.requests.len();
             self.requests.drain(..).rev().for_each(|request| queue.push_front(request));
         }

@@ -16,9 +16,10 @@
 //! - A tree keeps that sequence number after compactions have dropped the tombstones, so recovery does not replay the
 //!   deleted keys. Test: `deleted_keys_do_not_return_from_the_journal`.
 
-use super::backpressure::{Backlog, MAX_L0_RUNS_FOR_INGESTION, MIN_LOGGED_STALL, relieve_level_0};
+use super::backpressure::{MAX_L0_RUNS_FOR_INGESTION, MIN_LOGGED_STALL, relieve_level_0};
 use super::compaction::Compactions;
 use super::compactor::{Compactor, Flush, wait_for_other_compaction};
+use super::debt::{Backlog, MAX_SEALED_FOR_HEAVY_COMMITS, entry_bytes};
 use super::error::{lsm_error, panic_text};
 use super::ingestion::{BuildFailure, Built, Ingestion};
 use super::keys::ANCHOR_KEY;
@@ -47,7 +48,7 @@ const MAX_THREADS: usize = 4;
 /// The minimum number of [samples](super::layers::Layers::samples) for which a key range gets its own SSTables.
 const MIN_RANGE_SAMPLES: usize = 32;
 
-/// The interval at which a build checks whether level 0 has room.
+/// The interval at which a build checks whether a tree has room.
 const ROOM_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The number of compactions with which a build tries to empty level 0. Other commits may keep filling it.
@@ -176,6 +177,16 @@ impl Builder {
         }
     }
 
+    /// Waits until a further sealed memtable would make no commit wait.
+    fn wait_for_flushes(&self, tree: &Keyspace) -> Result<(), BuildFailure> {
+        while tree.sealed_memtable_count() >= MAX_SEALED_FOR_HEAVY_COMMITS {
+            self.compactor.check().map_err(failure_in(tree))?;
+            self.check_wanted()?;
+            thread::sleep(ROOM_INTERVAL);
+        }
+        Ok(())
+    }
+
     /// Tries to empty level 0, because only its sole run can be [parked](super::levels).
     fn clear_level_0(&self, tree: &Keyspace) -> Result<(), BuildFailure> {
         for _ in 0..MAX_CLEARING_STEPS {
@@ -198,6 +209,7 @@ impl Builder {
         for (part, tree) in self.ingestion.parts.iter().zip(self.trees()) {
             let earlier_seqno = numbering::without_flush(part, before);
             if earlier_seqno.is_none() {
+                self.wait_for_flushes(tree)?;
                 flushes.push(Flush::start(tree).map_err(failure_in(tree))?);
             }
             seqnos.push(earlier_seqno.unwrap_or(new_seqno));
@@ -272,11 +284,15 @@ impl Builder {
         let tree = &part.space.keyspace;
         let mut writer = TableWriter::new(tree, seqno).leaving_free(self.ingestion.min_free_bytes);
         let mut scratch = Vec::new();
+        let mut sampler = part.space.debt.ingestion_sampler(self.ingestion.bytes());
         let mut bulk = BulkThread::enter();
         let (lower, upper) = section.bounds();
         let mut merge = part.range(lower, upper, false);
         while self.advance(part, &mut merge, &mut bulk)? {
             let Write { key, payload, .. } = merge.write();
+            if let Some(samples) = sampler.count(entry_bytes(key, payload)) {
+                part.space.record_writer(key, samples, part.has_changes());
+            }
             let value = payload.map(|payload| stamped(self.stamp, payload, &mut scratch));
             writer.write(Slice::new(key), value).map_err(failure_in(tree))?;
         }

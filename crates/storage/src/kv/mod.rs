@@ -25,6 +25,7 @@ mod compaction;
 mod compactor;
 mod cursor;
 mod damage;
+mod debt;
 mod deferred;
 mod dense_ranges;
 mod error;

@@ -177,7 +177,7 @@ impl<'a> Writer<'a> {
             Destination::File(file) => return Ok(file.append(&piece)?),
         };
         let records = &self.shared.records;
-        wait_for_room(&self.shared.compactor, records)?;
+        wait_for_room(&self.shared.compactor, &self.shared.records_debt, piece.len() as u64)?;
         // No sync is needed, because syncing the last piece also syncs everything before it in the journal.
         let mut batch = OwnedWriteBatch::with_capacity(self.shared.db.clone(), 1);
         batch.insert(records, piece_key(name, self.pieces), piece);

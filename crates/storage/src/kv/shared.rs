@@ -16,6 +16,7 @@ use tokio::sync::oneshot;
 use super::compaction::Compactions;
 use super::compactor::Compactor;
 use super::damage::Damage;
+use super::debt::DebtAccount;
 use super::error::lsm_error;
 use super::format::Format;
 use super::gaps::Gaps;
@@ -43,9 +44,11 @@ pub(crate) struct Shared {
     pub(crate) metadata: Keyspace,
     /// Records of prepared transactions.
     pub(crate) records: Keyspace,
+    pub(super) records_debt: DebtAccount,
     pub(super) journal: Journal,
     pub(super) inventory: InventoryWriter,
     pub(crate) undo: UndoLog,
+    pub(super) undo_debt: Arc<DebtAccount>,
     pub(crate) dir: PathBuf,
     pub(super) format: Format,
     pub(crate) options: StoreOptions,
@@ -96,13 +99,14 @@ impl Shared {
         let space = Arc::new(Space {
             index: spaces.len() as u32,
             name: name.to_string(),
+            debt: DebtAccount::new(&keyspace, options.memtable_bytes),
+            undo_debt: self.undo_debt.clone(),
             keyspace,
             damage: self.damage.clone(),
             gaps: Gaps::default(),
             skips: SkipCounts::default(),
             kept_tombstones: AtomicU64::new(0),
             searched_tombstones: AtomicU64::new(0),
-            level_0_runs: AtomicUsize::new(0),
         });
         self.load_sizes(&space)?;
         spaces.push(space.clone());

@@ -1,12 +1,13 @@
 //! The key space of one site, and the names under which the store keeps spaces and its own metadata.
 
 use super::damage::Damage;
+use super::debt::DebtAccount;
 use super::error::lsm_error;
 use super::gaps::Gaps;
 use atoll_model::Error;
 use fjall::Keyspace;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 /// The metadata key of the clock lease, an upper bound on the timestamps that have been issued.
 pub(crate) const CLOCK_KEY: &[u8] = b"clock";
@@ -34,8 +35,9 @@ pub struct Space {
     pub(super) kept_tombstones: AtomicU64,
     /// The number of tombstones with which a search for dense ranges was last in vain.
     pub(super) searched_tombstones: AtomicU64,
-    /// The number of runs in level 0 at the last commit or delay. Writers read it without the lock of the tree.
-    pub(super) level_0_runs: AtomicUsize,
+    pub(super) debt: DebtAccount,
+    /// That of the undo log, which all spaces share.
+    pub(super) undo_debt: Arc<DebtAccount>,
 }
 
 impl Space {

@@ -20,6 +20,7 @@ use super::cleanup::Cleaner;
 use super::commit::Committer;
 use super::compaction::Compactions;
 use super::compactor::Compactor;
+use super::debt::DebtAccount;
 use super::error::{lsm_error, panic_text};
 use super::format;
 use super::free_space::FreeSpace;
@@ -120,8 +121,9 @@ impl Store {
         let epoch = read_u64(&metadata, EPOCH_KEY, &lsm)?;
         bulk::recover(&db, &metadata, &records, &versions)
             .map_err(|e| lsm_error("undoing an unfinished commit in", &lsm, &e))?;
-        let mut committer = Committer::new(clock, epoch);
+        let mut committer = Committer::new(clock, epoch, options.memtable_bytes);
         let snapshots = Snapshots::new(options.cache_bytes);
+        let undo_memtable_bytes = tree_options::memtable_bytes(UNDO_TREE, options.memtable_bytes);
         let shared = Arc::new(Shared {
             published: ArcSwap::new(snapshots.take(&db, committer.now(), TreeVersions::default())),
             snapshots,
@@ -131,9 +133,11 @@ impl Store {
             compactor: Compactor::new(db.clone()),
             db,
             metadata,
+            records_debt: DebtAccount::new(&records, options.memtable_bytes),
             records,
             journal,
             inventory,
+            undo_debt: Arc::new(DebtAccount::new(&versions, undo_memtable_bytes)),
             undo: UndoLog::new(versions),
             tracker: Arc::new(Tracker::new(options.segments.log_bytes)),
             write_limits: WriteLimits::new(dir.clone(), &options),

@@ -14,6 +14,7 @@ use super::saved::{self, SavedEvent};
 use super::{format, fragment_of};
 use crate::kv::backpressure::wait_for_room;
 use crate::kv::compactor::Compactor;
+use crate::kv::debt::{DebtAccount, ENTRY_BYTES};
 use crate::kv::ingestion::Ingestion;
 use crate::kv::keys::MAX_KEY;
 use crate::kv::options::StoreOptions;
@@ -64,6 +65,7 @@ pub(crate) struct RecorderContext<'a> {
     pub(crate) compactor: &'a Arc<Compactor>,
     pub(crate) metadata: &'a Keyspace,
     pub(crate) undo: &'a UndoLog,
+    pub(crate) undo_debt: &'a DebtAccount,
     pub(crate) options: &'a StoreOptions,
 }
 
@@ -280,8 +282,8 @@ impl<'a, W: FnMut(OwnedWriteBatch) -> fjall::Result<()>> Recorder<'a, W> {
 
     /// Tells readers about the batch, and adds the list of generations to it if necessary.
     fn complete_batch(&mut self, must_save: bool) -> fjall::Result<()> {
-        let RecorderContext { compactor, undo, metadata, .. } = self.context;
-        wait_for_room(compactor, &undo.keyspace)?;
+        let RecorderContext { compactor, undo, undo_debt, metadata, .. } = self.context;
+        wait_for_room(compactor, undo_debt, self.additions.bytes + self.batch.len() as u64 * ENTRY_BYTES)?;
         let mut generations = undo.generations.write();
         if self.additions.bytes > 0 {
             generations.add(self.generation, std::mem::take(&mut self.additions));

@@ -14,6 +14,7 @@
 
 use crate::sites::groups::log::entry::CommitMarker;
 use atoll_model::{Column, ColumnId, RelationId, RelationName, Row, SqlType, Table, Value};
+use atoll_ports::group::LOG_TABLE_PREFIX;
 use atoll_ports::site::{KeyRange, ScanRequest};
 use atoll_protocol::group::Index;
 use std::ops::Bound;
@@ -44,7 +45,7 @@ pub(crate) fn log_table(id: RelationId, group: &str, declares_key: bool) -> Arc<
         primary_key: declares_key.then(|| "log_pkey".to_owned()),
         ..Table::new(
             id,
-            RelationName::public(&format!("log of replica group {group}")),
+            RelationName::public(&format!("{LOG_TABLE_PREFIX}{group}")),
             columns.into_iter().zip(1..).map(column).collect(),
         )
     })
