@@ -2,6 +2,7 @@
 //!
 //! The *backlog* is the number of bytes that the most advanced follower has yet to apply. A failover would wait for
 //! them. Large writes are slowed first, in proportion to their size. Other writers follow if that does not suffice.
+//! The leader applies these delays only to the fragments that have caused the backlog.
 //!
 //! Invariant: delays grow gradually with the backlog, and are bounded, so a stuck follower does not stop its group.
 //! Test: `delays_grow_gradually_up_to_their_bounds`.
@@ -25,11 +26,17 @@ pub fn large_write_delay(backlog: u64, bytes: usize) -> Duration {
     ramp(backlog, free, free + free / 2, longest)
 }
 
-/// Returns the delay before a transaction's first lock or write.
+/// Returns the delay before a transaction's first lock or write of such a fragment.
 pub fn writer_delay(backlog: u64) -> Duration {
     let free = free_backlog();
     let start = free + free / 2;
     ramp(backlog, start, start + free, MAX_WRITER_DELAY)
+}
+
+/// Returns the backlog above which the leader samples the writes, so that it knows their fragments before any delay. It
+/// is also the size of the writes by which it judges.
+pub fn sampled_backlog() -> u64 {
+    free_backlog() / 2
 }
 
 fn free_backlog() -> u64 {

@@ -283,6 +283,7 @@ async fn install_leader(handle: &MemberHandle) -> Result<Leader> {
         gate: Default::default(),
         defined: Default::default(),
         serializable: Default::default(),
+        backlog_writers: Default::default(),
     };
     let mut in_doubt = vec![];
     for (name, (_, work)) in driver.with_state(|state| state.in_doubt.clone()) {

@@ -6,9 +6,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use atoll_model::{Error, ErrorKind, Result, probes};
+use atoll_model::{Error, ErrorKind, Result};
 use atoll_ports::site::{Branch, BranchOptions, PreparedName};
-use atoll_ports::waits::{self, WaitEvent};
 use atoll_protocol::group::Progress;
 use futures::stream::BoxStream;
 use futures::{StreamExt as _, stream};
@@ -94,13 +93,9 @@ impl MemberHandle {
         self.driver.leader_lost().detail(damage.message())
     }
 
-    /// Waits for the [delay](atoll_protocol::group::throttle) that the backlog of the followers imposes on a writer.
-    pub(crate) async fn throttle(&self, delay_for: impl FnOnce(u64) -> Duration) {
-        let delay = delay_for(self.driver.with_state(|state| state.follower_backlog(self.member.id())));
-        if !delay.is_zero() {
-            probes::rare("groups: a writer is slowed for the followers");
-            Box::pin(waits::during(WaitEvent::Follower, sleep(delay))).await;
-        }
+    /// Returns the backlog by which writers are [throttled](atoll_protocol::group::throttle).
+    pub(crate) fn follower_backlog(&self) -> u64 {
+        self.driver.with_state(|state| state.follower_backlog(self.member.id()))
     }
 
     /// Wraps a member's result stream so that it fails when the member loses its role.

@@ -12,6 +12,7 @@
 use super::leader::Leader;
 use super::reads::BranchReads;
 use super::record::{Record, RecordLength};
+use super::throttle::{Throttle, wait_for_followers};
 use super::votes::sole_vote;
 use crate::sites::groups::embedded::decisions;
 use crate::sites::groups::embedded::write_time::WriteTime;
@@ -25,7 +26,8 @@ use crate::sites::groups::replication::member_handle::{Batches, BranchGuard, Mem
 use crate::sites::groups::replication::row_limit;
 use atoll_macros::dyn_async;
 use atoll_model::{
-    CommitTime, Error, ErrorKind, FragmentId, IndexId, Result, Row, Table, Timestamp, Value, hash_values, probes,
+    CommitTime, Error, ErrorKind, FragmentId, IndexId, OUTBOX_NAME, Result, Row, Table, Timestamp, Value, hash_values,
+    probes,
 };
 use atoll_ports::digest::Digest;
 use atoll_ports::exchange::BranchViews;
@@ -39,10 +41,8 @@ use atoll_ports::site::{
     UpdatePushdown, Voting,
 };
 use atoll_ports::task::delay_point;
-use atoll_protocol::group::throttle::{LARGE_WRITE_BYTES, large_write_delay, writer_delay};
 use futures::FutureExt as _;
 use parking_lot::Mutex;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::OnceCell;
@@ -67,8 +67,7 @@ pub(crate) struct GroupBranch {
     /// Snapshots of all members, taken when they are first compared.
     snapshots: OnceCell<MemberSnapshots>,
     write_time: WriteTime,
-    /// True from the first attempt to lock or write.
-    is_writer: AtomicBool,
+    throttle: Throttle,
     /// The branch of [`EarlyExport::later_writes`](super::record::EarlyExport::later_writes).
     later_writes: OnceLock<Arc<dyn Branch>>,
 }
@@ -116,7 +115,7 @@ impl GroupBranch {
             record,
             snapshots: OnceCell::new(),
             write_time: WriteTime::default(),
-            is_writer: AtomicBool::new(false),
+            throttle: Throttle::default(),
             later_writes: OnceLock::new(),
         })
     }
@@ -258,21 +257,37 @@ impl GroupBranch {
         if let Some(reads) = &self.reads {
             reads.start_scans().await;
         }
-        self.leader()?;
-        if !self.is_writer.load(Ordering::Relaxed) {
-            self.is_writer.store(true, Ordering::Relaxed);
-            // The branch has no locks yet, so its delay holds up no other writer of the group.
-            self.handle.throttle(writer_delay).await;
-        }
-        Ok(())
+        self.leader().map(drop)
     }
 
-    /// Like [`GroupBranch::begin_change`], and waits for DDL whose commit has changed the fragment.
+    /// Returns the leader if a replica's writers can be throttled. Those of all tables share the outbox.
+    fn throttling_leader(&self, replica: &Replica) -> Option<&Leader> {
+        self.leader.as_deref().filter(|_| replica.table.name.as_str() != OUTBOX_NAME)
+    }
+
+    /// See [`Throttle::delay_change`].
+    fn delay_change(&self, replica: &Replica) -> Option<Duration> {
+        let writers = &self.throttling_leader(replica)?.backlog_writers;
+        self.throttle.delay_change(writers, replica.fragment, || self.handle.follower_backlog())
+    }
+
+    /// See [`Throttle::delay_write`].
+    fn delay_write(&self, replica: &Replica, changes: usize, bytes: usize) -> Option<Duration> {
+        let writers = &self.throttling_leader(replica)?.backlog_writers;
+        self.throttle.delay_write(writers, replica.fragment, changes, bytes, || self.handle.follower_backlog())
+    }
+
+    /// Like [`GroupBranch::begin_change`], and waits for lagging followers and for DDL whose commit has changed the
+    /// fragment.
     ///
     /// The catalog can show that DDL after a restart has ended its table locks. Its row locks do not protect its rows,
     /// because they may belong to a staging table.
-    async fn begin_row_change(&self, fragment: FragmentId) -> Result<()> {
+    async fn begin_row_change(&self, replica: &Replica) -> Result<()> {
         self.begin_change().await?;
+        if let Some(delay) = self.delay_change(replica) {
+            wait_for_followers(delay).await;
+        }
+        let fragment = replica.fragment;
         if self.leader()?.in_flight.has_claim_on(fragment) {
             probes::rare("groups: a writer waits for the commit of DDL");
             Box::pin(self.wait_for_conflicts(fragment, LockMode::Shared, Rivals::Listed)).await?;
@@ -419,7 +434,7 @@ impl Branch for GroupBranch {
         wait: LockWait,
     ) -> Result<Vec<LockedRow>> {
         self.check_not_exported()?;
-        self.begin_row_change(replica.fragment).await?;
+        self.begin_row_change(replica).await?;
         let mode = self.supported_mode(mode);
         let inserts = self.unlocked_inserts(replica);
         let member_replica = self.member_replica(replica);
@@ -463,7 +478,7 @@ impl Branch for GroupBranch {
         mode: LockMode,
     ) -> Result<Option<Row>> {
         self.check_not_exported()?;
-        self.begin_row_change(replica.fragment).await?;
+        self.begin_row_change(replica).await?;
         let mode = self.supported_mode(mode);
         if let Some(inserts) = self.unlocked_inserts(replica).filter(|_| index.is_none()) {
             self.wait_for_row(inserts, replica, values).await?;
@@ -491,7 +506,7 @@ impl Branch for GroupBranch {
         }
         row_limit::check(&self.handle, &replica.table, &changes).await?;
         self.check_free_space(replica)?;
-        self.begin_row_change(replica.fragment).await?;
+        self.begin_row_change(replica).await?;
         if let Some(inserts) = self.unlocked_inserts(replica) {
             for change in &changes {
                 if let RowChange::Update { old, .. } | RowChange::Delete(old) = change {
@@ -507,8 +522,8 @@ impl Branch for GroupBranch {
         }
         let images = (!self.handle.driver.uses_node_log).then(|| Image::from_changes(&replica.table, &changes));
         let bytes = changes.iter().map(new_row_size).sum::<usize>();
-        if bytes >= LARGE_WRITE_BYTES {
-            self.handle.throttle(move |backlog| large_write_delay(backlog, bytes)).await;
+        if let Some(delay) = self.delay_write(replica, changes.len(), bytes) {
+            wait_for_followers(delay).await;
         }
         let add = move |work: &mut Record| match images {
             Some(images) => work.add_op(Op::Write(replica.fragment, images)),
@@ -768,6 +783,9 @@ impl IndexSteps for GroupBranch {
             }
             IndexStep::Merge { entries, .. } => {
                 self.check_free_space(replica)?;
+                if let Some(delay) = self.delay_change(replica).max(self.delay_write(replica, 0, entries.0.len())) {
+                    wait_for_followers(delay).await;
+                }
                 // A footprint cannot list the locks of entries.
                 if let Some(footprint) = self.record.lock().work.claim_rows(&self.handle, replica.fragment) {
                     footprint.add_fragment(replica.fragment, LockMode::Exclusive);

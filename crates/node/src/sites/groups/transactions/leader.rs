@@ -4,6 +4,7 @@
 //! because they would block the member from applying the log. Test: `member_changes_on_postgresql`.
 
 use super::staged::StagedCommit;
+use super::throttle::BacklogWriters;
 use crate::sites::groups::embedded::serializable::StagedSerializable;
 use crate::sites::groups::log::clock::LeaderClock;
 use crate::sites::groups::log::columns_version::ColumnsVersion;
@@ -47,6 +48,7 @@ pub(crate) struct Leader {
     /// For the node log, the fragments that have a definition, with a lower bound on its version.
     pub(crate) defined: Mutex<HashMap<FragmentId, ColumnsVersion>>,
     pub(crate) serializable: StagedSerializable,
+    pub(crate) backlog_writers: BacklogWriters,
 }
 
 impl Leader {

@@ -12,4 +12,5 @@ mod reads;
 mod record;
 mod staged;
 pub(super) mod status;
+mod throttle;
 mod votes;
