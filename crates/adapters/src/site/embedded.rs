@@ -7,6 +7,7 @@
 //! Every operation carries the epoch of the coordinator for which the site was opened
 //! ([`EmbeddedEngine::site_for_epoch`]). The store rejects outdated epochs.
 
+mod backpressure;
 mod damage;
 mod groups;
 mod index_steps;
@@ -25,6 +26,7 @@ mod views;
 
 pub use self::damage::discard_damaged_members;
 
+use self::backpressure::delay_writer;
 use self::member::Members;
 use self::purge_tickets::PurgeTickets;
 use self::ranges::SequenceScan;
@@ -38,13 +40,12 @@ use atoll_macros::dyn_async;
 use atoll_model::derived_values::{self, BindDerivation};
 use atoll_model::vector_search::GraphStatus;
 use atoll_model::{
-    ColumnId, ColumnMask, CommitTime, Error, ErrorKind, FragmentId, IndexId, OUTBOX_NAME, Result, Row, SiteEngine,
-    SiteId, Table, Timestamp, Value,
+    ColumnId, ColumnMask, CommitTime, Error, ErrorKind, FragmentId, IndexId, Result, Row, SiteEngine, SiteId, Table,
+    Timestamp, Value,
 };
 use atoll_ports::exchange::{BranchViews, ViewRegistry};
 use atoll_ports::group::{
-    LOG_TABLE_PREFIX, LogRequest, LogResponse, MEMBER_TABLE_BIT, MemberId, MemberWatch, PhysicalRequest,
-    PhysicalResponse, RESTORE_COUNT,
+    LogRequest, LogResponse, MEMBER_TABLE_BIT, MemberId, MemberWatch, PhysicalRequest, PhysicalResponse, RESTORE_COUNT,
 };
 use atoll_ports::session::BatchStream;
 use atoll_ports::site::{
@@ -56,12 +57,10 @@ use atoll_ports::site::{
 };
 use atoll_ports::site::{CommitWaits, LockTimeout, RangeScan};
 use atoll_ports::statistics::{ReplicaSample, SampleEffort, SegmentUsage};
-use atoll_ports::waits::{self, WaitEvent};
 use atoll_storage::kv::{self, Export};
 use atoll_storage::rows::{Change, RowLockResult, TableCodec, ValueDamage, WriteContext, large};
 use atoll_storage::segments::{ReplicaRef, Segments};
 use atoll_storage::{Space, Store, Txn, TxnOptions};
-use futures::future::BoxFuture;
 use futures::{FutureExt as _, StreamExt as _, stream};
 use parking_lot::{Mutex, RwLock};
 use std::fmt;
@@ -525,8 +524,8 @@ impl EmbeddedBranch {
                 self.engine.storage.segments.note_load(target, inserts);
             }
             // The other rows were counted when they were locked.
-            if let Some(delay) = write_delay(&space, replica, inserts) {
-                wait_for_compaction(delay).await;
+            if let Some(delay) = delay_writer(&space, replica, inserts) {
+                delay.await;
             }
             codec.apply(self.fragment_context(&space, replica, self.lock_wait()), &changes).await
         };
@@ -565,19 +564,6 @@ impl EmbeddedBranch {
     ) -> WriteContext<'a> {
         WriteContext { txn: &self.txn, space, fragment: replica.fragment.0, wait }
     }
-}
-
-/// See [`Space::write_delay`]. An outbox and a log table have no delay, because the writers of all tables need them.
-#[inline]
-fn write_delay(space: &Space, replica: &Replica, rows: usize) -> Option<Duration> {
-    let delay = space.write_delay(replica.fragment.0, rows)?;
-    let name = replica.table.name.as_str();
-    (name != OUTBOX_NAME && !name.starts_with(LOG_TABLE_PREFIX)).then_some(delay)
-}
-
-/// Slows a writer that outruns compaction. The future is boxed, because that of every write would have room for it.
-fn wait_for_compaction(delay: Duration) -> BoxFuture<'static, ()> {
-    Box::pin(waits::during(WaitEvent::Compaction, tokio::time::sleep(delay)))
 }
 
 fn value_drift(damage: ValueDamage) -> Vec<Drift> {
@@ -646,8 +632,8 @@ impl Branch for EmbeddedBranch {
         wait: LockWait,
     ) -> Result<Vec<LockedRow>> {
         let (space, codec) = self.space_and_codec_for_lock(replica)?;
-        if let Some(delay) = write_delay(&space, replica, keys.len()) {
-            wait_for_compaction(delay).await;
+        if let Some(delay) = delay_writer(&space, replica, keys.len()) {
+            delay.await;
         }
         let lock_wait = if wait == LockWait::Wait { self.lock_wait() } else { kv::LockWait::Never };
         let rows = codec
@@ -674,8 +660,8 @@ impl Branch for EmbeddedBranch {
         let (space, codec) = self.space_and_codec_for_lock(replica)?;
         // An upsert locks its rows here.
         let rows = usize::from(matches!(lock_mode, LockMode::NoKeyExclusive | LockMode::Exclusive));
-        if let Some(delay) = write_delay(&space, replica, rows) {
-            wait_for_compaction(delay).await;
+        if let Some(delay) = delay_writer(&space, replica, rows) {
+            delay.await;
         }
         let index = index.map_or(0, |IndexId(id)| id);
         codec

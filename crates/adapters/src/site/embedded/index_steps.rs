@@ -2,8 +2,9 @@
 //!
 //! Invariant: a build whose step has failed or was cancelled cannot be continued, so it omits no row.
 
+use super::EmbeddedBranch;
+use super::backpressure::wait_for_compaction;
 use super::running_build::{RunningBuild, Work};
-use super::{EmbeddedBranch, wait_for_compaction};
 use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, IndexId, Result, probes};
 use atoll_ports::site::{IndexStep, IndexStepResult, IndexSteps, Replica};
