@@ -13,6 +13,7 @@ const WINDOW_SAMPLES: usize = 2048;
 const MAX_LIGHT_SAMPLES: usize = WINDOW_SAMPLES / 8;
 
 /// Chooses the writes that [`RecentWriters`] records.
+#[derive(Clone)]
 pub struct WriteSampler {
     /// The bytes for which a sample stands.
     interval: u64,

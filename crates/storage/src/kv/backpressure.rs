@@ -72,14 +72,16 @@ impl Space {
         self.debt.measure().is_some_and(|debt| debt.level_0_runs >= MAX_L0_RUNS_FOR_INGESTION)
     }
 
-    /// Attributes samples of the tree's writes to the fragment of a key, and with `has_undo` those of the undo log too.
+    /// Attributes samples of the tree's writes to the fragment of a key.
     #[cold]
-    pub(super) fn record_writer(&self, key: &[u8], samples: u64, has_undo: bool) {
-        let writer = self.writer_id(padded_fragment(key));
-        self.debt.writers.lock().record(writer, samples);
-        if has_undo {
-            self.undo_debt.writers.lock().record(writer, samples);
-        }
+    pub(super) fn record_writer(&self, key: &[u8], samples: u64) {
+        self.debt.writers.lock().record(self.writer_id(padded_fragment(key)), samples);
+    }
+
+    /// Like [`Space::record_writer`], for the writes of the undo log.
+    #[cold]
+    pub(super) fn record_undo_writer(&self, key: &[u8], samples: u64) {
+        self.undo_debt.writers.lock().record(self.writer_id(padded_fragment(key)), samples);
     }
 
     fn writer_id(&self, fragment: u32) -> u64 {

@@ -35,10 +35,11 @@ use super::record_file::RecordFile;
 use super::request::{Durability, Request, Task, shutdown};
 use super::responder::Responder;
 use super::shared::Shared;
-use super::space::{CLOCK_KEY, EPOCH_KEY, size_prefix};
+use super::space::{CLOCK_KEY, EPOCH_KEY, UNDO_TREE, size_prefix};
 use super::stamped::finalize_key;
 use super::stats::Deltas;
 use super::tracking::CLOCK_COPY_KEY;
+use super::tree_options;
 use super::tree_version::TreeVersions;
 use super::undo::{Recorder, RecorderContext};
 use super::value::stamped;
@@ -104,8 +105,10 @@ pub(crate) struct Committer {
     history: History,
     prepared: PreparedSet,
     deferred: Deferred,
-    /// Chooses the journaled writes by which the debt of the trees is attributed.
+    /// Chooses the journaled writes by which the debt of the sites is attributed.
     sampler: WriteSampler,
+    /// Does the same for the records of the undo log.
+    undo_sampler: WriteSampler,
     builds: Builds,
     responder: Responder,
     /// The versions of the trees in the last published snapshot.
@@ -134,6 +137,7 @@ impl Committer {
             prepared: PreparedSet::default(),
             deferred: Deferred::default(),
             sampler: sampler_for(memtable_bytes),
+            undo_sampler: sampler_for(tree_options::memtable_bytes(UNDO_TREE, memtable_bytes)),
             builds: Builds::default(),
             responder: Responder::default(),
             trees: TreeVersions::default(),
@@ -585,15 +589,20 @@ impl Committer {
         let context = RecorderContext { db, compactor, metadata, undo, undo_debt, options };
         let before = shared.published.load_full();
         let has_built_changes = round.ingestions().any(Ingestion::has_changes);
+        // This is a copy, because `write_ahead` borrows the whole committer.
+        let mut sampler = self.undo_sampler.clone();
         let write_ahead = |mut batch: OwnedWriteBatch| {
             self.renew_lease(shared, &mut batch);
             shared.journal.commit(batch, false)
         };
-        let mut recorder = Recorder::new(context, before, first_stamp, free_bytes, has_built_changes, write_ahead);
+        let mut recorder =
+            Recorder::new(context, &mut sampler, before, first_stamp, free_bytes, has_built_changes, write_ahead);
         for (stamp, request) in &round.accepted {
             recorder.record(*stamp, &request.writes)?;
         }
-        recorder.finish()
+        let result = recorder.finish();
+        self.undo_sampler = sampler;
+        result
     }
 
     /// Performs the writes that precede the commit point, and adds the others to the batch that commits the round.
@@ -647,7 +656,7 @@ impl Committer {
             for part in request.writes.parts() {
                 for (key, payload) in part.journaled().iter() {
                     if let Some(samples) = self.sampler.count(entry_bytes(key, payload)) {
-                        part.space.record_writer(key, samples, true);
+                        part.space.record_writer(key, samples);
                     }
                     match payload {
                         Some(payload) => {

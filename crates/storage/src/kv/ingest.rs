@@ -291,7 +291,10 @@ impl Builder {
         while self.advance(part, &mut merge, &mut bulk)? {
             let Write { key, payload, .. } = merge.write();
             if let Some(samples) = sampler.count(entry_bytes(key, payload)) {
-                part.space.record_writer(key, samples, part.has_changes());
+                part.space.record_writer(key, samples);
+                if part.has_changes() {
+                    part.space.record_undo_writer(key, samples);
+                }
             }
             let value = payload.map(|payload| stamped(self.stamp, payload, &mut scratch));
             writer.write(Slice::new(key), value).map_err(failure_in(tree))?;

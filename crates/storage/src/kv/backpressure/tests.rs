@@ -92,7 +92,7 @@ fn large_writes_are_slowed_long_before_small_ones() {
 fn delay_ends_with_the_compaction() -> TestResult {
     let fixture = Fixture::new()?;
     let space = &fixture.space;
-    space.record_writer(&key(HEAVY, 0), u64::MAX, false);
+    space.record_writer(&key(HEAVY, 0), u64::MAX);
     fixture.add_runs(MAX_L0_RUNS_FOR_WRITERS + 1)?;
     assert!(!space.is_crowded());
     assert_eq!(space.write_delay(HEAVY, 2000), Some(2 * MIN_DELAY));
@@ -190,7 +190,7 @@ fn light_commits_pass_until_the_memtable_is_full() -> TestResult {
 fn light_commits_pass_a_crowded_level_0() -> TestResult {
     let fixture = Fixture::new()?;
     let space = &fixture.space;
-    space.record_writer(&key(HEAVY, 0), u64::MAX, false);
+    space.record_writer(&key(HEAVY, 0), u64::MAX);
     fixture.add_runs(MAX_L0_RUNS_FOR_HEAVY_COMMITS + 1)?;
 
     let heavy = fixture.write(space, HEAVY, 1, 10)?;
@@ -213,18 +213,21 @@ fn crowded_undo_log_defers_only_heavy_commits() -> TestResult {
         txn.set_timing(Timing::After(atoll_model::CommitTime::default()));
         fixture.runtime.block_on(txn.commit())
     };
+    // This site gets as many bytes, but they have no undo records.
+    fixture.runtime.block_on(fixture.write(&other, HEAVY, 1, MEMTABLE_BYTES * 3 / 4)?.commit())?;
     let flush_lock = undo.tree.get_flush_lock();
     for row in 0..=MAX_SEALED_FOR_HEAVY_COMMITS as u16 {
-        commit_with_undo(fixture.write(space, HEAVY, row, MEMTABLE_BYTES / 4)?)?;
+        fixture.commit(HEAVY, row, MEMTABLE_BYTES / 4)?;
+        commit_with_undo(fixture.write(space, HEAVY, row, 10)?)?;
         assert!(undo.rotate_memtable()?, "the commit should have an undo record");
     }
 
     let heavy = fixture.write(space, HEAVY, 9, 10)?;
     let mut commit = pin!(heavy.commit());
     assert!(is_pending(commit.as_mut()));
-    let light_stamp = commit_with_undo(fixture.write(&other, HEAVY, 0, 10)?)?;
     assert!(space.write_delay(HEAVY, 1).is_some());
     assert_eq!([space.write_delay(LIGHT, 1000), other.write_delay(HEAVY, 1000)], [None, None]);
+    let light_stamp = commit_with_undo(fixture.write(&other, HEAVY, 0, 10)?)?;
     drop(flush_lock);
     assert!(light_stamp < fixture.runtime.block_on(commit)?);
     Ok(())

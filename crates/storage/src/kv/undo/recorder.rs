@@ -25,6 +25,7 @@ use crate::kv::value::stamped;
 use crate::kv::versioning::{ImportedWrite, Versioning};
 use crate::kv::writes::WriteSet;
 use atoll_model::{CommitTime, probes};
+use atoll_scheduler::WriteSampler;
 use fjall::{Database, Keyspace, OwnedWriteBatch, Slice};
 use std::sync::Arc;
 
@@ -72,6 +73,8 @@ pub(crate) struct RecorderContext<'a> {
 /// Records one round. `write_ahead` commits a batch without syncing it.
 pub(crate) struct Recorder<'a, W> {
     context: RecorderContext<'a>,
+    /// Chooses the records by which the debt of the undo log is attributed.
+    sampler: &'a mut WriteSampler,
     write_ahead: W,
     /// The state before the round.
     before: Arc<Published>,
@@ -93,6 +96,7 @@ impl<'a, W: FnMut(OwnedWriteBatch) -> fjall::Result<()>> Recorder<'a, W> {
     /// must be true if one of its ingestions has undo records.
     pub(crate) fn new(
         context: RecorderContext<'a>,
+        sampler: &'a mut WriteSampler,
         before: Arc<Published>,
         stamp: u64,
         free_bytes: u64,
@@ -110,6 +114,7 @@ impl<'a, W: FnMut(OwnedWriteBatch) -> fjall::Result<()>> Recorder<'a, W> {
         let limit = generations.limit(context.options, free_bytes);
         Recorder {
             context,
+            sampler,
             write_ahead,
             before,
             generation: generations.writable(context.options, limit).filter(|_| !has_built_changes).unwrap_or(stamp),
@@ -238,6 +243,9 @@ impl<'a, W: FnMut(OwnedWriteBatch) -> fjall::Result<()>> Recorder<'a, W> {
             return self.skip(source);
         }
         self.room -= bytes;
+        if let Some(samples) = self.sampler.count(bytes + ENTRY_BYTES) {
+            space.record_undo_writer(key, samples);
+        }
         // The value is copied, because it would keep its whole block in memory.
         self.batch.insert(&self.context.undo.keyspace, record_key, Slice::new(previous));
         let additions = &mut self.additions;
