@@ -260,20 +260,16 @@ impl GroupBranch {
         self.leader().map(drop)
     }
 
-    /// Returns the leader if a replica's writers can be throttled. Those of all tables share the outbox.
-    fn throttling_leader(&self, replica: &Replica) -> Option<&Leader> {
-        self.leader.as_deref().filter(|_| replica.table.name.as_str() != OUTBOX_NAME)
-    }
-
     /// See [`Throttle::delay_change`].
     fn delay_change(&self, replica: &Replica) -> Option<Duration> {
-        let writers = &self.throttling_leader(replica)?.backlog_writers;
-        self.throttle.delay_change(writers, replica.fragment, || self.handle.follower_backlog())
+        let writers = &self.leader.as_ref()?.backlog_writers;
+        let is_shared = replica.table.name.as_str() == OUTBOX_NAME;
+        self.throttle.delay_change(writers, replica.fragment, is_shared, || self.handle.follower_backlog())
     }
 
     /// See [`Throttle::delay_write`].
     fn delay_write(&self, replica: &Replica, changes: usize, bytes: usize) -> Option<Duration> {
-        let writers = &self.throttling_leader(replica)?.backlog_writers;
+        let writers = &self.leader.as_ref()?.backlog_writers;
         self.throttle.delay_write(writers, replica.fragment, changes, bytes, || self.handle.follower_backlog())
     }
 

@@ -52,16 +52,20 @@ pub(super) struct Throttle {
 
 impl Throttle {
     /// Returns the delay before a lock or a write. Only the first of a heavy fragment has one, so that it holds up no
-    /// other writer of such a fragment.
+    /// other writer of such a fragment. If the writers of all tables share the fragment, it delays only those that
+    /// begin with it.
     pub(super) fn delay_change(
         &self,
         writers: &BacklogWriters,
         fragment: FragmentId,
+        is_shared: bool,
         backlog: impl Fn() -> u64,
     ) -> Option<Duration> {
         if !self.is_writer.load(Ordering::Relaxed) {
             self.is_writer.store(true, Ordering::Relaxed);
             self.is_sampled.store(backlog() > sampled_backlog(), Ordering::Relaxed);
+        } else if is_shared {
+            return None;
         }
         if !self.is_sampled.load(Ordering::Relaxed)
             || self.has_reached_heavy_fragment.load(Ordering::Relaxed)
@@ -112,7 +116,7 @@ mod tests {
     fn write_rows(writers: &BacklogWriters, fragment: FragmentId, transactions: usize, backlog: u64) {
         for _ in 0..transactions {
             let throttle = Throttle::default();
-            throttle.delay_change(writers, fragment, || backlog);
+            throttle.delay_change(writers, fragment, false, || backlog);
             throttle.delay_write(writers, fragment, 1, 100, || backlog);
         }
     }
@@ -125,10 +129,24 @@ mod tests {
 
         let throttle = Throttle::default();
         let backlog = || u64::MAX;
-        let delays = [LIGHT, HEAVY, HEAVY].map(|fragment| throttle.delay_change(&writers, fragment, backlog));
+        let delays = [LIGHT, HEAVY, HEAVY].map(|fragment| throttle.delay_change(&writers, fragment, false, backlog));
         assert_eq!(delays, [None, Some(writer_delay(u64::MAX)), None]);
         let delays = [LIGHT, HEAVY].map(|fragment| throttle.delay_write(&writers, fragment, 1, 100_000, backlog));
         assert_eq!(delays, [None, Some(large_write_delay(u64::MAX, 100_000))]);
+    }
+
+    #[test]
+    fn shared_fragment_delays_only_large_writes_and_writers_that_begin_with_it() {
+        let writers = BacklogWriters::default();
+        write_rows(&writers, HEAVY, 10_000, sampled_backlog() + 1);
+        let backlog = || u64::MAX;
+        assert!(Throttle::default().delay_change(&writers, HEAVY, true, backlog).is_some());
+
+        let throttle = Throttle::default();
+        assert_eq!(throttle.delay_change(&writers, LIGHT, false, backlog), None);
+        assert_eq!(throttle.delay_change(&writers, HEAVY, true, backlog), None);
+        let is_delayed = [100, 100_000].map(|bytes| throttle.delay_write(&writers, HEAVY, 1, bytes, backlog).is_some());
+        assert_eq!(is_delayed, [false, true]);
     }
 
     #[test]
