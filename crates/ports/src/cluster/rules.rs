@@ -25,6 +25,10 @@ pub trait RowRules: Send + Sync {
     /// [`RowWrites::complete_writes`](super::RowWrites::complete_writes).
     fn is_partial(&self) -> bool;
 
+    /// Returns true if a partial write is followed only by writes to the same table, until its actions run. Otherwise
+    /// those of a table with co-located rows cannot wait.
+    fn is_chunk(&self) -> bool;
+
     /// Keeps the changes of a partial write whose foreign key actions have not run.
     ///
     /// # Errors

@@ -4,6 +4,8 @@
 //! the order of their creation, and the actions that follow from an action come after all earlier ones. Deleted
 //! rows are handled one at a time, unless [that order cannot matter](super::cascade_order).
 //!
+//! Co-located rows move with their parent before any action runs, because an action looks for them in its fragment.
+//!
 //! Invariants:
 //! - Memory does not grow with the number of rows. The queue and the keys of the children can spill, and the children
 //!   are locked and written in chunks.
@@ -21,9 +23,9 @@ use crate::transaction::foreign_keys::ParentIndex;
 use crate::transaction::placement::{PlacedChange, fragments_by_region, fragments_of_children};
 use atoll_model::{
     ColumnId, ColumnMask, DetailValues, Error, ErrorKind, ForeignKey, Fragmentation, ReferentialAction, Result, Row,
-    Table, Value, probes,
+    Table, Tag, Value, probes,
 };
-use atoll_ports::cluster::{ParentChange, PostponedChanges};
+use atoll_ports::cluster::{ParentChange, ParentChanges, PostponedChanges};
 use atoll_ports::site::{LockMode, RowChange};
 use futures::future::BoxFuture;
 use std::collections::BTreeSet;
@@ -76,24 +78,21 @@ pub(super) struct Cascades<'a> {
     writer: &'a Writer<'a>,
     /// The changes that the actions have made. Their own actions run after those of all earlier changes.
     pending: PostponedChanges,
-    /// The number of cascades within which this one runs.
-    depth: usize,
     /// True if an action has written its rows in several chunks, and may thus have postponed checks.
     has_partial_writes: bool,
     rows_in_turn: usize,
 }
 
 impl<'a> Cascades<'a> {
-    fn new(writer: &'a Writer<'a>, depth: usize) -> Self {
-        Cascades { writer, pending: PostponedChanges::default(), depth, has_partial_writes: false, rows_in_turn: 0 }
+    fn new(writer: &'a Writer<'a>) -> Self {
+        Cascades { writer, pending: PostponedChanges::default(), has_partial_writes: false, rows_in_turn: 0 }
     }
 
-    /// Applies all actions that follow from `changed`, or fails if a changed row is still referenced.
-    pub(super) fn run(writer: &'a Writer<'a>, changed: PostponedChanges, depth: usize) -> BoxFuture<'a, Result<()>> {
+    /// Applies or postpones all actions that follow from `changed`, or fails if a changed row is still referenced.
+    pub(super) fn run(writer: &'a Writer<'a>, changed: ParentChanges) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
-            let mut cascades = Cascades::new(writer, depth);
-            for changes in changed {
-                let (table, changes) = changes?;
+            let mut cascades = Cascades::new(writer);
+            if let Some((table, changes)) = cascades.begin(changed).await? {
                 cascades.apply_to_children(table, changes).await?;
             }
             cascades.finish().await
@@ -103,7 +102,7 @@ impl<'a> Cascades<'a> {
     /// Like [`Cascades::run`], for the earlier writes of a statement.
     pub(super) fn run_postponed(writer: &'a Writer<'a>, postponed: PostponedChanges) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
-            let mut cascades = Cascades::new(writer, 0);
+            let mut cascades = Cascades::new(writer);
             for changes in postponed {
                 let (table, changes) = changes?;
                 writer.catalog.check_current(&table)?;
@@ -111,6 +110,20 @@ impl<'a> Cascades<'a> {
             }
             cascades.finish().await
         })
+    }
+
+    /// Moves the co-located rows of a write. Returns its changes, unless their actions wait for the statement.
+    async fn begin(&mut self, changed: ParentChanges) -> Result<Option<ParentChanges>> {
+        let writer = self.writer;
+        let has_co_located = writer.catalog.with_definitions(|own| own.tags().any(Tag::DerivedFrom(changed.0.id)));
+        if has_co_located {
+            Box::pin(self.move_co_located(&changed)).await?;
+        }
+        // A write to a co-located table could not place a row that has lost its parent. None comes between chunks.
+        match writer.mode.rules().filter(|rules| rules.is_partial() && (!has_co_located || rules.is_chunk())) {
+            Some(rules) => rules.postpone(changed).map(|()| None),
+            None => Ok(Some(changed)),
+        }
     }
 
     /// Applies the actions that follow from the actions so far.
@@ -147,10 +160,6 @@ impl<'a> Cascades<'a> {
         };
         let writer = self.writer;
         let mut search = ChildSearch::new(&writer.row_locks, &table);
-        for child in &children.derived {
-            let Some(child) = definitions.tables().get(child) else { continue };
-            self.move_derived_rows(&mut search, &table, child, &changes).await?;
-        }
         let mut references = vec![];
         for (child, key_index) in &children.references {
             let Some(child) = definitions.tables().get(child) else { continue };
@@ -287,11 +296,16 @@ impl<'a> Cascades<'a> {
         if restricts { Err(violation.error(tables)) } else { self.writer.deferred.report_violation(violation, tables) }
     }
 
-    /// Writes changes of an action, and queues the actions that follow from them. If the action `is_partial`, its other
+    /// Writes changes of an action, and returns those that concern further rows. If the action `is_partial`, its other
     /// changes will follow.
-    async fn write(&mut self, child: &Arc<Table>, placed: Vec<PlacedChange>, is_partial: bool) -> Result<()> {
+    async fn write(
+        &mut self,
+        child: &Arc<Table>,
+        placed: Vec<PlacedChange>,
+        is_partial: bool,
+    ) -> Result<Option<ParentChanges>> {
         if placed.is_empty() {
-            return Ok(());
+            return Ok(None);
         }
         let writer = self.writer;
         self.count_rows(placed.len()).await;
@@ -300,19 +314,42 @@ impl<'a> Cascades<'a> {
             probes::rare("foreign key: an action is written in chunks");
             writer.deferred.begin_partial_cascade()
         });
-        match writer.write_cascaded(child, placed, self.depth + 1).await? {
-            Some(changed) => self.pending.push(changed, &writer.node.spill),
-            None => Ok(()),
-        }
+        writer.write_cascaded(child, placed).await
     }
 
-    /// Moves derived rows together with their parent rows.
+    /// Moves the rows that are stored with moved rows, level by level. They keep their values, so no action follows.
+    async fn move_co_located(&mut self, changed: &ParentChanges) -> Result<()> {
+        let mut moved = PostponedChanges::default();
+        self.move_children(changed, &mut moved).await?;
+        while !moved.is_empty() {
+            for changed in std::mem::take(&mut moved) {
+                self.move_children(&changed?, &mut moved).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn move_children(&mut self, (table, changes): &ParentChanges, moved: &mut PostponedChanges) -> Result<()> {
+        let writer = self.writer;
+        let definitions = writer.catalog.definitions();
+        if let Some(children) = definitions.children(table) {
+            let mut search = ChildSearch::new(&writer.row_locks, table);
+            for child in &children.derived {
+                let Some(child) = definitions.tables().get(child) else { continue };
+                self.move_derived_rows(&mut search, table, child, changes, moved).await?;
+            }
+        }
+        writer.catalog.check_children(table, &definitions)
+    }
+
+    /// Moves derived rows together with their parent rows, and adds them to `moved` if they can have children.
     async fn move_derived_rows(
         &mut self,
         search: &mut ChildSearch<'_>,
         table: &Arc<Table>,
         child: &Arc<Table>,
         parent_changes: &[ParentChange],
+        moved: &mut PostponedChanges,
     ) -> Result<()> {
         let Fragmentation::Derived { column, parent_column, .. } = child.fragmentation else { return Ok(()) };
         let Some(position) = table.position(parent_column) else { return Ok(()) };
@@ -335,12 +372,14 @@ impl<'a> Cascades<'a> {
         let keys = search.all(query, &lost).await?;
         let mut children = ChildRows::new(&writer.row_locks, query, &lost, keys, LockMode::Exclusive);
         while children.has_more() {
-            let mut moved = vec![];
+            let mut placed = vec![];
             for Child { parent, fragment, row } in children.next_chunk().await? {
                 let change = RowChange::Update { old: row.clone(), new: row };
-                moved.push(PlacedChange { change, from: Some(fragment), to: Some(targets[parent]) });
+                placed.push(PlacedChange { change, from: Some(fragment), to: Some(targets[parent]) });
             }
-            self.write(child, moved, children.has_more()).await?;
+            if let Some(changed) = self.write(child, placed, children.has_more()).await? {
+                moved.push(changed, &writer.node.spill)?;
+            }
         }
         Ok(())
     }
@@ -391,17 +430,19 @@ impl<'a> Cascades<'a> {
             Some(rules) => rules.complete(child, &columns, changes).await?,
             None => changes.into_iter().map(Some).collect(),
         };
-        self.write_children(child, sources, changes, is_partial).await
+        self.write_children(reference, sources, changes, is_partial).await
     }
 
-    /// Writes the changes of a referential action. `sources` has the fragment of each old row.
+    /// Writes the changes of an action, and queues those that follow. `sources` has the fragment of each old row.
     async fn write_children(
         &mut self,
-        child: &Arc<Table>,
+        reference: &Reference<'_>,
         sources: Vec<usize>,
         changes: Vec<Option<RowChange>>,
         is_partial: bool,
     ) -> Result<()> {
+        let child = reference.child;
+        let placement = child.placement_positions();
         let mut placed = Vec::with_capacity(changes.len());
         for (from, change) in sources.into_iter().zip(changes) {
             let Some(change) = change else {
@@ -413,14 +454,21 @@ impl<'a> Cascades<'a> {
                 continue;
             };
             let mut to = None;
-            if let RowChange::Update { new, .. } = &change {
+            if let RowChange::Update { old, new } = &change {
                 check_not_null(child, new)?;
-                to = Some(self.writer.placement.place_for_write(child, new).await?);
+                // The parent with which the row is stored may be gone, and its action still in the queue.
+                let stays = !reference.is_co_located && placement.iter().all(|at| old[*at].matches(&new[*at]));
+                to = Some(if stays { from } else { self.writer.placement.place_for_write(child, new).await? });
             }
             placed.push(PlacedChange { change, from: Some(from), to });
         }
         self.writer.row_version.stamp(child, placed.iter_mut().map(|own| &mut own.change));
-        self.write(child, placed, is_partial).await
+        if let Some(changed) = self.write(child, placed, is_partial).await?
+            && let Some(changed) = self.begin(changed).await?
+        {
+            self.pending.push(changed, &self.writer.node.spill)?;
+        }
+        Ok(())
     }
 
     /// Returns true if another parent row now has the removed values, for example because two rows swapped their keys.

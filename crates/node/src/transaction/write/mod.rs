@@ -43,7 +43,7 @@ use crate::metadata::indexed_catalog::IndexedCatalog;
 use crate::rows;
 use crate::shared::context::NodeContext;
 use crate::sites::route::{self, Route};
-use atoll_model::{Error, ErrorKind, Fragmentation, RelationId, Result, Table, Value, probes};
+use atoll_model::{Error, Fragmentation, RelationId, Result, Table, Value, probes};
 use atoll_ports::cluster::{KeyLock, ParentChanges, PostponedChanges, WriteMode};
 use atoll_ports::counters::{Event, Subject, TransactionCounters};
 use atoll_ports::rare_mutex::RareMutex;
@@ -58,9 +58,6 @@ use repartition::{TargetWriter, target_writes};
 use row_version::RowVersion;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-
-/// Maximum nesting depth of the cascades that cannot wait in a queue, because co-located rows follow their parents.
-const MAX_CASCADE_DEPTH: usize = 200;
 
 /// Minimum number of rows for which all fragments are written concurrently. At this size, throughput matters more than
 /// avoiding deadlocks through ordering.
@@ -145,8 +142,8 @@ impl Writer<'_> {
             let placed = self.place(table, changes).await?;
             if !self.entrance.locks.try_lock_partitions(table, written_positions(&placed)) {
                 Box::pin(self.write_after_wait(table, placed)).await?;
-            } else if let Some(changed) = self.write_placed(table, placed, 0).await? {
-                Cascades::run(self, PostponedChanges::of(vec![changed]), 0).await?;
+            } else if let Some(changed) = self.write_placed(table, placed).await? {
+                Cascades::run(self, changed).await?;
             }
         }
         if is_visible {
@@ -200,20 +197,16 @@ impl Writer<'_> {
         if !postponed.is_empty() {
             Cascades::run_postponed(self, postponed).await?;
         }
-        self.deferred.check_postponed().await
+        if self.deferred.postpones_violations { Ok(()) } else { self.deferred.check_postponed().await }
     }
 
-    /// Like [`Writer::write_placed`], for recursive calls from a cascade.
+    /// Like [`Writer::write_placed`], for the rows that another write affects.
     fn write_cascaded<'a>(
         &'a self,
         table: &'a Arc<Table>,
         placed: Vec<PlacedChange>,
-        depth: usize,
     ) -> BoxFuture<'a, Result<Option<ParentChanges>>> {
         Box::pin(async move {
-            if depth > MAX_CASCADE_DEPTH {
-                return Err(Error::new(ErrorKind::ProgramLimit, "foreign key cascade is nested too deeply"));
-            }
             let is_physical = placed.iter().all(PlacedChange::is_relocation);
             let entering = if is_physical { Changes::Physical } else { Changes::Cascade(&placed) };
             let table = &self.entrance.enter(table, entering).await?;
@@ -225,16 +218,15 @@ impl Writer<'_> {
                 }
             }
             self.counters.add(Subject::Table(table.id), &count_changes(placed.iter().map(|own| &own.change)));
-            self.write_placed(table, placed, depth).await
+            self.write_placed(table, placed).await
         })
     }
 
-    /// Writes and checks rows. Returns the changes whose referential actions the caller must run.
+    /// Writes and checks rows. Returns the changes that the caller must pass to [`Cascades`].
     async fn write_placed(
         &self,
         table: &WritableTable<'_>,
         mut placed: Vec<PlacedChange>,
-        depth: usize,
     ) -> Result<Option<ParentChanges>> {
         let audience = self.capture.audience(table);
         if self.lacks_values(table, audience, &placed) {
@@ -277,27 +269,13 @@ impl Writer<'_> {
         if !self.skips_foreign_keys(table, table) {
             self.constraints.check_foreign_keys(&checks).await?;
         }
-        let mut pending = None;
-        if let Some(children) = children
-            && !parent_changes.is_empty()
-        {
-            let changed: ParentChanges = (Arc::clone(table), parent_changes);
-            if !children.derived.is_empty() {
-                // Co-located rows must follow their parent at once.
-                Cascades::run(self, PostponedChanges::of(vec![changed]), depth).await?;
-            } else if let Some(rules) = self.mode.rules().filter(|rules| rules.is_partial()) {
-                rules.postpone(changed)?;
-            } else {
-                pending = Some(changed);
-            }
-        }
         if !events.is_empty() {
-            self.enqueue_for_consumers(table, queues, &events, &definitions, depth).await?;
+            self.enqueue_for_consumers(table, queues, &events, &definitions).await?;
         }
         if replaces_rows {
             self.catalog.check_children(table, &definitions)?;
         }
-        Ok(pending)
+        Ok((!parent_changes.is_empty()).then(|| (Arc::clone(table), parent_changes)))
     }
 
     /// Writes changes to all that holds the table's rows: its replicas, the change log, its global indexes and the
@@ -344,7 +322,6 @@ impl Writer<'_> {
         queues: &[RelationId],
         events: &[(usize, Value)],
         definitions: &IndexedCatalog,
-        depth: usize,
     ) -> Result<()> {
         {
             let mut locked_parents = self.parent_cache.lock();
@@ -358,7 +335,7 @@ impl Writer<'_> {
                 from: None,
                 to: Some(*fragment_index),
             };
-            self.write_cascaded(queue_table, events.iter().map(row).collect(), depth + 1).await?;
+            self.write_cascaded(queue_table, events.iter().map(row).collect()).await?;
         }
         Ok(())
     }

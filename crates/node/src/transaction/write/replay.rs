@@ -6,7 +6,7 @@ use super::batches::written_positions;
 use super::cascade::Cascades;
 use crate::transaction::entrance::WritableTable;
 use atoll_model::Result;
-use atoll_ports::cluster::{ParentChange, PostponedChanges};
+use atoll_ports::cluster::ParentChange;
 use atoll_ports::site::RowChange;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -42,6 +42,6 @@ impl Writer<'_> {
         if moved.is_empty() {
             return Ok(());
         }
-        Cascades::run(self, PostponedChanges::of(vec![(Arc::clone(table), moved)]), 0).await
+        Cascades::run(self, (Arc::clone(table), moved)).await
     }
 }

@@ -11,7 +11,6 @@ use crate::transaction::partition_locks::truncated_error;
 use crate::transaction::placement::PlacedChange;
 use crate::transaction::truncation::has_only_truncated;
 use atoll_model::{Result, Table, costly_invariant, probes};
-use atoll_ports::cluster::PostponedChanges;
 use atoll_ports::site::Isolation;
 use std::sync::Arc;
 
@@ -35,8 +34,8 @@ impl Writer<'_> {
             );
         }
         let table = self.entrance.enter(&table, Changes::Expected).await?;
-        match self.write_placed(&table, placed, 0).await? {
-            Some(changed) => Cascades::run(self, PostponedChanges::of(vec![changed]), 0).await,
+        match self.write_placed(&table, placed).await? {
+            Some(changed) => Cascades::run(self, changed).await,
             None => Ok(()),
         }
     }

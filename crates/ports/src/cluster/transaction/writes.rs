@@ -90,7 +90,8 @@ pub trait RowWrites: Send + Sync {
     /// `ForeignKeyViolation`, and those of locking the referenced rows.
     async fn check_self_references(&self, table: &Table) -> Result<()>;
 
-    /// Runs the foreign key actions and checks that [partial](RowRules::is_partial) writes have postponed.
+    /// Runs the foreign key actions and checks that [partial](RowRules::is_partial) writes have postponed. If
+    /// `rules` are partial too, the checks wait further.
     ///
     /// # Errors
     /// As `write`, and those of the rules.

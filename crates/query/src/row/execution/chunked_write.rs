@@ -14,10 +14,7 @@ use crate::row::buffers::spilled::chunk_bytes;
 use crate::row::buffers::usage::Usage;
 use crate::row::state::context::RunContext;
 use atoll_macros::dyn_async;
-use atoll_model::{
-    ColumnId, ColumnMask, Error, ErrorKind, ForeignKey, Fragmentation, ReferentialAction, Result, Row, Table, Tag,
-    Value, probes,
-};
+use atoll_model::{ColumnId, ColumnMask, Error, ErrorKind, Result, Row, Table, Tag, Value, probes};
 use atoll_ports::cluster::{FragmentRef, KeyLock, ParentChanges, PostponedChanges, RowRules};
 use atoll_ports::progress::Progress;
 use atoll_ports::scheduler;
@@ -25,36 +22,8 @@ use atoll_ports::site::{LockMode, LockWait, RowChange};
 use atoll_ports::spool::{self, Codec, Rows, Spool};
 use atoll_ports::task::delay_point;
 use parking_lot::Mutex;
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-
-/// Returns true if the foreign keys of one chunk could act on the rows of a later one, so that a single write is needed.
-/// The actions of a table cannot wait for the last chunk if other rows are stored with its rows.
-pub(super) fn acts_on_own_rows(changes: &TableChanges, plan: &RowPlan) -> bool {
-    let table = &changes.table;
-    let tags = plan.catalog.tags();
-    let mut co_located = tags.tables(Tag::DerivedFrom(table.id));
-    if !co_located.any(|child| matches!(child.fragmentation, Fragmentation::Derived { direct: false, .. })) {
-        return false;
-    }
-    let on_delete = |key: &ForeignKey| key.on_delete != ReferentialAction::NoAction || key.options.restricts_delete;
-    let on_update = |key: &ForeignKey| key.on_update != ReferentialAction::NoAction || key.options.restricts_update;
-    let is_triggered = |key: &ForeignKey| {
-        (on_delete(key) && changes.deletes())
-            || (on_update(key) && changes.assigns(|at| key.parent_columns.contains(&table.columns[at].id)))
-    };
-    let mut pending: Vec<_> =
-        tags.references_to(table.id).filter(|&(_, key)| is_triggered(key)).map(|(child, _)| child.id).collect();
-    let mut reached = BTreeSet::new();
-    while let Some(parent) = pending.pop() {
-        if reached.insert(parent) {
-            let acting = tags.references_to(parent).filter(|&(_, key)| on_delete(key) || on_update(key));
-            pending.extend(acting.map(|(child, _)| child.id));
-        }
-    }
-    reached.contains(&table.id)
-}
 
 /// Writes locked changes.
 pub(super) async fn write(
@@ -64,7 +33,9 @@ pub(super) async fn write(
     rules: Option<&dyn RowRules>,
 ) -> Result<()> {
     let table = &changes.table.clone();
-    let chunk_rules = ChunkRules::new(cx, rules, true);
+    let has_co_located = plan.catalog.tags().any(Tag::DerivedFrom(table.id));
+    let postponing = rules.filter(|rules| rules.is_partial() && !has_co_located);
+    let chunk_rules = ChunkRules { postponing, ..ChunkRules::new(cx, rules, true) };
     let is_divisible = changes.is_divisible(plan);
     let progress = cx.start_work(table.id);
     let writer = ChunkWriter {
@@ -76,19 +47,11 @@ pub(super) async fn write(
     };
     let may_block = changes.assigns_unique_values();
     let may_reinsert = may_reinsert(&changes, plan, cx);
-    // The actions of a table with co-located rows run at once, and their triggers can reach the rows of later chunks.
-    let may_be_outdated = !is_divisible && plan.catalog.tags().any(Tag::DerivedFrom(table.id));
-    let mut buffered = changes;
-    let changed_rows = buffered.changed_rows();
-    let (mut changed, inserted) = buffered.take().into_parts(cx)?;
+    let changed_rows = changes.changed_rows();
+    let (mut changed, inserted) = changes.into_parts(cx)?;
     progress.begin_phase("writing rows", (changed_rows + inserted.len()) as u64);
     let mut blocked = Spool::<Chunks>::default();
-    while let Some(mut chunk) = changed.next_chunk(CHUNK_ROWS, chunk_bytes(cx))? {
-        if may_be_outdated {
-            buffered.changed = chunk;
-            buffered.check_versions(cx, |_, _| Ok(())).await?;
-            chunk = std::mem::take(&mut buffered.changed);
-        }
+    while let Some(chunk) = changed.next_chunk(CHUNK_ROWS, chunk_bytes(cx))? {
         let chunk: Vec<RowChange> = chunk.into_iter().filter_map(|change| change.into_row_change(table)).collect();
         if !may_block {
             writer.write(chunk).await?;
@@ -99,12 +62,13 @@ pub(super) async fn write(
     drop(changed);
     writer.write_blocked(blocked, &chunk_rules, may_reinsert).await?;
     writer.insert(inserted, true).await?;
-    if is_divisible || rules.is_some_and(|rules| rules.is_partial()) {
+    if is_divisible || postponing.is_some() {
         return Ok(());
     }
     progress.begin_phase("applying foreign keys", 0);
     let postponed = std::mem::take(&mut *chunk_rules.postponed.lock());
-    cx.txn.complete_writes(postponed, &ChunkRules::new(cx, rules, false)).await
+    let plain = ChunkRules::new(cx, None, false);
+    cx.txn.complete_writes(postponed, rules.unwrap_or(&plain)).await
 }
 
 /// Returns true if no other row and no cursor notices that an update is replaced with a deletion and an insertion.
@@ -274,7 +238,8 @@ struct ChunkRules<'a> {
     /// The rules of the statement, if its actions need any.
     own: Option<&'a dyn RowRules>,
     is_partial: bool,
-    /// Stays empty if the statement's rules postpone the actions even longer.
+    /// The rules of the statement, if they postpone the actions even longer. `postponed` then stays empty.
+    postponing: Option<&'a dyn RowRules>,
     postponed: Mutex<PostponedChanges>,
     /// True while rows are deleted that will be inserted again.
     ignores_parents: AtomicBool,
@@ -288,6 +253,7 @@ impl<'a> ChunkRules<'a> {
             cx,
             own,
             is_partial,
+            postponing: None,
             postponed: Mutex::default(),
             ignores_parents: AtomicBool::new(false),
             has_actions: AtomicBool::new(false),
@@ -309,9 +275,13 @@ impl RowRules for ChunkRules<'_> {
         self.is_partial
     }
 
+    fn is_chunk(&self) -> bool {
+        self.is_partial
+    }
+
     fn postpone(&self, changes: ParentChanges) -> Result<()> {
         self.has_actions.store(true, Ordering::Relaxed);
-        match self.own.filter(|own| own.is_partial()) {
+        match self.postponing {
             _ if self.ignores_parents.load(Ordering::Relaxed) => Ok(()),
             Some(own) => own.postpone(changes),
             None => self.postponed.lock().push(changes, self.cx),

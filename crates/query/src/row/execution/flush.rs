@@ -53,7 +53,7 @@ pub(crate) async fn write(
 
 impl TableChanges {
     async fn write_spilled(mut self, plan: &RowPlan, cx: &RunContext, rules: Option<&dyn RowRules>) -> Result<()> {
-        if self.table.leaderless().is_none() && !chunked_write::acts_on_own_rows(&self, plan) {
+        if self.table.leaderless().is_none() {
             return chunked_write::write(self, plan, cx, rules).await;
         }
         let _usage = self.load(cx)?;

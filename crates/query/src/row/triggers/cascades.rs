@@ -39,6 +39,10 @@ impl RowRules for Cascades<'_> {
         self.is_partial
     }
 
+    fn is_chunk(&self) -> bool {
+        false
+    }
+
     fn postpone(&self, changes: ParentChanges) -> Result<()> {
         self.frame.postponed.lock().push(changes, &self.frame.cx)
     }

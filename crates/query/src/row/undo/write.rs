@@ -176,6 +176,10 @@ impl RowRules for Rules<'_> {
         self.is_partial
     }
 
+    fn is_chunk(&self) -> bool {
+        false
+    }
+
     fn postpone(&self, changes: ParentChanges) -> Result<()> {
         self.postponed.lock().push(changes, self.cx)
     }

@@ -240,6 +240,61 @@ fn chunks_have_the_effect_of_a_single_write() {
     assert_eq!(rows(client, "UPDATE t SET v = 9 WHERE CURRENT OF c RETURNING u"), ["1600"]);
 }
 
+/// The rows of `tree` form chains of 250, and the other tables are stored with them.
+const CO_LOCATED: &str = "
+    CREATE TABLE tree (id int PRIMARY KEY, up int REFERENCES tree ON DELETE CASCADE ON UPDATE CASCADE,
+      shard int NOT NULL, pad text) PARTITION BY HASH (shard) WITH (fragments = 4);
+    CREATE INDEX ON tree (up);
+    CREATE TABLE twig (id int PRIMARY KEY, mentions int REFERENCES tree ON DELETE SET NULL ON UPDATE CASCADE,
+      tree int NOT NULL REFERENCES tree ON DELETE CASCADE ON UPDATE CASCADE)
+      WITH (colocate_with = 'tree', colocate_on = 'tree');
+    CREATE INDEX ON twig (tree);
+    CREATE INDEX ON twig (mentions);
+    CREATE TABLE leaf (id int PRIMARY KEY, twig int NOT NULL REFERENCES twig ON DELETE CASCADE)
+      WITH (colocate_with = 'twig', colocate_on = 'twig');
+    CREATE INDEX ON leaf (twig);
+    INSERT INTO tree SELECT g, CASE WHEN g > 8 THEN g - 8 END, g FROM generate_series(1, 2000) g;
+    INSERT INTO twig SELECT id, up, id FROM tree;
+    INSERT INTO leaf SELECT id, id FROM twig";
+
+fn cascade_through_co_located_rows(client: &mut Client) {
+    const COUNTS: &str = "
+        SELECT concat_ws(' ', count(*), count(up), (SELECT count(*) FROM twig), (SELECT count(*) FROM leaf)) FROM tree";
+    const JOINED: &str = "
+        SELECT count(*) FROM tree JOIN twig ON twig.tree = tree.id JOIN leaf ON leaf.twig = twig.id
+        WHERE twig.mentions IS NOT DISTINCT FROM tree.up";
+    run(client, CO_LOCATED);
+    // Even rows get another key, and most rows another fragment.
+    run(client, "UPDATE tree SET id = id + 5000 * (1 - id % 2), shard = shard + 1, pad = repeat(md5(id::text), 50)");
+    assert_eq!(rows(client, JOINED), ["2000"]);
+    for table in ["tree", "twig", "leaf"] {
+        assert_eq!(verify_findings(client, &format!("VERIFY TABLE {table}")), [""; 0]);
+    }
+    run(client, "DELETE FROM tree WHERE id = 1");
+    assert_eq!(rows(client, COUNTS), ["1750 1743 1750 1750"]);
+    // The rows of the first chunks are the ancestors of the others.
+    run(
+        client,
+        "MERGE INTO tree USING (VALUES (1)) one ON true WHEN MATCHED AND id % 5000 <= 1000 THEN DELETE
+           WHEN MATCHED THEN UPDATE SET up = CASE WHEN id % 2 = 0 THEN up END, pad = repeat(pad, 2)",
+    );
+    assert_eq!(rows(client, COUNTS), ["375 0 375 375"]);
+    assert_eq!(rows(client, "SELECT count(*) FROM twig WHERE mentions IS NULL"), ["3"]);
+}
+
+#[test]
+fn cascades_of_a_table_with_co_located_rows_wait_in_the_queue() {
+    let atoll = start();
+    cascade_through_co_located_rows(&mut connect(&atoll));
+    assert!(atoll.metric("atoll_query_spilled_bytes_total") > 0.0);
+}
+
+#[test]
+fn cascades_of_a_table_with_co_located_rows_work_in_a_cluster() {
+    let cluster = Cluster::start_with(3, &|_| vec![(LITTLE_MEMORY.0, LITTLE_MEMORY.1.to_owned())]);
+    cascade_through_co_located_rows(&mut connect(cluster.node(2)));
+}
+
 /// PostgreSQL rejects these updates, because it checks each row at once.
 #[test]
 fn unique_values_are_checked_against_the_final_rows() {
