@@ -58,7 +58,7 @@ use atoll_ports::site::{
 use atoll_ports::site::{CommitWaits, LockTimeout, RangeScan};
 use atoll_ports::statistics::{ReplicaSample, SampleEffort, SegmentUsage};
 use atoll_storage::kv::{self, Export};
-use atoll_storage::rows::{Change, RowLockResult, TableCodec, ValueDamage, WriteContext, large};
+use atoll_storage::rows::{Change, PendingLog, RowLockResult, TableCodec, ValueDamage, WriteContext, large};
 use atoll_storage::segments::{ReplicaRef, Segments};
 use atoll_storage::{Space, Store, Txn, TxnOptions};
 use futures::{FutureExt as _, StreamExt as _, stream};
@@ -94,6 +94,8 @@ pub struct EmbeddedEngine {
     /// The timestamp at which all leaderless replicas were last marked stale, or 0 if they never were. See
     /// [`EmbeddedEngine::mark_leaderless_replicas_stale`].
     stale_mark: AtomicU64,
+    /// See [`EmbeddedEngine::allow_large_transactions`].
+    allows_log_batches: AtomicBool,
     members: Members,
     purge_tickets: PurgeTickets,
 }
@@ -141,10 +143,18 @@ impl EmbeddedEngine {
             views: EmbeddedViewRegistry::new(participant),
             is_offline: AtomicBool::new(false),
             stale_mark,
+            allows_log_batches: AtomicBool::new(participant == STANDALONE),
             members: Members::new(storage.clone()),
             purge_tickets: PurgeTickets::default(),
             storage,
         }))
+    }
+
+    /// Lets updates, deletes and all writes to leaderless tables exceed memory, in formats that release 0.5.0 cannot
+    /// read. A standalone server allows them from the start.
+    pub fn allow_large_transactions(&self) {
+        self.storage.store.allow_ingested_changes();
+        self.allows_log_batches.store(true, Ordering::Relaxed);
     }
 
     /// Returns the underlying store.
@@ -251,6 +261,7 @@ impl EmbeddedEngine {
             build_time: BuildTime::default(),
             index_build: Mutex::default(),
             commit_waits: OnceLock::new(),
+            leaderless_log: OnceLock::new(),
         })
     }
 }
@@ -482,6 +493,7 @@ struct EmbeddedBranch {
     index_build: Mutex<Option<Box<RunningBuild>>>,
     /// Created by the first read at a past time, and shared with the scans.
     commit_waits: OnceLock<Arc<CommitWaits>>,
+    leaderless_log: OnceLock<PendingLog>,
 }
 
 impl EmbeddedBranch {
@@ -515,7 +527,9 @@ impl EmbeddedBranch {
             })
             .collect();
         let outcome = if replica.table.leaderless().is_some() {
-            self.engine.leaderless_replica(replica)?.write(&self.txn, self.lock_wait(), changes, request).await
+            let may_defer = self.engine.allows_log_batches.load(Ordering::Relaxed);
+            let pending = may_defer.then(|| self.leaderless_log.get_or_init(PendingLog::default));
+            self.engine.leaderless_replica(replica)?.write(&self.txn, self.lock_wait(), changes, request, pending).await
         } else {
             let (space, codec) = self.space_and_codec(replica)?;
             let inserts = changes.iter().filter(|change| matches!(change, Change::Insert(_))).count();
@@ -554,6 +568,13 @@ impl EmbeddedBranch {
             self.txn.rollback();
             Err(error)
         })
+    }
+
+    /// Makes the writes complete for a commit or a prepare. Rolls the transaction back if it cannot.
+    fn finish_writes(&self) -> Result<()> {
+        self.rollback_if_failed()?;
+        let Some(pending) = self.leaderless_log.get() else { return Ok(()) };
+        pending.finish(&self.txn).inspect_err(|_| self.txn.rollback())
     }
 
     fn fragment_context<'a>(
@@ -755,12 +776,12 @@ impl Branch for EmbeddedBranch {
     }
 
     async fn commit(&self) -> Result<Timestamp> {
-        self.rollback_if_failed()?;
+        self.finish_writes()?;
         self.txn.commit().await.map(Timestamp)
     }
 
     async fn prepare(&self, name: &PreparedName) -> Result<()> {
-        self.rollback_if_failed()?;
+        self.finish_writes()?;
         self.txn.prepare(name.as_str()).await
     }
 

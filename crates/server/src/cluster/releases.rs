@@ -9,11 +9,11 @@
 
 use std::time::Duration;
 
+use atoll_adapters::site::embedded::EmbeddedEngine;
 use atoll_model::Result;
 use atoll_peers::consensus::{Consensus, UpgradeStage};
 use atoll_peers::marks::HighWaterMarks;
 use atoll_ports::cluster::Release;
-use atoll_storage::Store;
 
 /// The delay between attempts to catch up with the cluster.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
@@ -26,9 +26,9 @@ pub(super) async fn wait_for_upgrade(consensus: &Consensus) {
 }
 
 /// Lets the store use the formats of this release once the upgrade is complete. Never returns.
-pub(super) async fn allow_store_formats(consensus: &Consensus, store: &Store) {
+pub(super) async fn allow_store_formats(consensus: &Consensus, engine: &EmbeddedEngine) {
     wait_for_upgrade(consensus).await;
-    store.allow_ingested_changes();
+    engine.allow_large_transactions();
     std::future::pending().await
 }
 

@@ -168,7 +168,7 @@ impl Startup {
             () = self.disk.run(&*self.transport, &terms.consensus, &terms.coordination) => {}
             () = identity_updates => {}
             () = terms.follow_primary_region() => {}
-            () = releases::allow_store_formats(&terms.consensus, self.engine.store()) => {}
+            () = releases::allow_store_formats(&terms.consensus, &self.engine) => {}
         }
         Ok(())
     }

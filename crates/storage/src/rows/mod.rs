@@ -38,7 +38,7 @@ pub use index_build::{EntrySort, IndexBuild, MergedEntries, ScannedRows};
 pub(crate) use key::rescale_exact;
 pub use key::{encode_value, key_prefix};
 pub(crate) use key_type::encode_key_cell;
-pub use leaderless::{LeaderlessReplica, Transfer};
+pub use leaderless::{LeaderlessReplica, PendingLog, Transfer};
 pub use read::{DecodedRows, RowBatches, ScanPlan};
 pub(crate) use row::integer_cell;
 pub use row::{Cell, RowEncoder, RowReader, encode_row};

@@ -1,5 +1,5 @@
 //! Tombstone purging on leaderless replicas, in cases that the seeded simulation cannot reach: concurrent with a
-//! writer, before a restart, and with clock skew.
+//! writer, before a restart, with clock skew, and after large transactions.
 
 use super::simulation::table;
 use atoll_adapters::site::embedded::EmbeddedEngine;
@@ -8,7 +8,7 @@ use atoll_model::leaderless::{
 };
 use atoll_model::{Conflict, Error, ErrorKind, ParticipantId, Result, Row, SiteId, Value};
 use atoll_ports::leaderless::LeaderlessStore as _;
-use atoll_ports::site::{BranchOptions, LockMode, LockWait, Replica, RowChange};
+use atoll_ports::site::{Branch, BranchOptions, LockMode, LockWait, Replica, RowChange};
 use atoll_storage::{Store, StoreOptions};
 use futures::FutureExt as _;
 use std::ops::Range;
@@ -31,9 +31,24 @@ fn directory() -> Result<tempfile::TempDir> {
     tempfile::tempdir().map_err(|error| Error::internal(error.to_string()))
 }
 
+async fn apply(branch: &dyn Branch, replica: &Replica, keys: Range<i64>, change: fn(Row) -> RowChange) -> Result<()> {
+    let lock_keys: Vec<_> = keys.clone().map(|key| vec![Value::Int8(key)]).collect();
+    branch.lock(replica, &lock_keys, LockMode::Exclusive, LockWait::Wait).await?;
+    branch.apply(replica, keys.map(row).map(change).collect()).await
+}
+
 impl ReplicaPair {
     fn open(directory: &Path) -> Result<ReplicaPair> {
-        let store = Store::open(directory, StoreOptions::default())?;
+        ReplicaPair::open_with(directory, StoreOptions::default())
+    }
+
+    /// Opens a store whose transactions spill early.
+    fn open_spilling(directory: &Path) -> Result<ReplicaPair> {
+        ReplicaPair::open_with(directory, StoreOptions { transaction_bytes: 4 << 20, ..StoreOptions::default() })
+    }
+
+    fn open_with(directory: &Path, options: StoreOptions) -> Result<ReplicaPair> {
+        let store = Store::open(directory, options)?;
         let table = table(Conflict::Lww)?;
         let replica = |site| Replica::new(SiteId(site), table.fragments[0].id, table.clone());
         Ok(ReplicaPair {
@@ -45,9 +60,7 @@ impl ReplicaPair {
 
     async fn write(&self, replica: &Replica, keys: Range<i64>, change: fn(Row) -> RowChange) -> Result<()> {
         let branch = self.engine.site(replica.site)?.begin(BranchOptions::default()).await?;
-        let lock_keys: Vec<_> = keys.clone().map(|key| vec![Value::Int8(key)]).collect();
-        branch.lock(replica, &lock_keys, LockMode::Exclusive, LockWait::Wait).await?;
-        branch.apply(replica, keys.map(row).map(change).collect()).await?;
+        apply(&*branch, replica, keys, change).await?;
         branch.commit().await.map(drop)
     }
 
@@ -140,5 +153,57 @@ async fn insert_wins_over_purged_deletion_with_future_timestamp() -> Result<()> 
     pair.write(local, 0..1, RowChange::Insert).await?;
     pair.merge(remote, pair.send(local, remote)?).await?;
     assert_eq!(engine.site(remote.site)?.read(remote, &[Value::Int8(0)], &[1]).await?.map(|row| row.len()), Some(2));
+    Ok(())
+}
+
+/// More rows than a transaction logs one by one.
+const MANY_ROWS: i64 = 20_000;
+
+#[tokio::test]
+async fn large_transaction_logs_the_rows_that_it_keeps() -> Result<()> {
+    let directory = directory()?;
+    let pair = ReplicaPair::open_spilling(directory.path())?;
+    let ReplicaPair { engine, local, remote } = &pair;
+    pair.write(local, -20..0, RowChange::Insert).await?;
+    pair.merge(remote, pair.send(local, remote)?).await?;
+
+    let branch = engine.site(local.site)?.begin(BranchOptions::default()).await?;
+    for (undone, kept) in [(-20..-10, 0..MANY_ROWS), (-10..0, MANY_ROWS..MANY_ROWS + 1)] {
+        let savepoint = branch.savepoint();
+        apply(&*branch, local, undone, RowChange::Delete).await?;
+        branch.rollback_to(savepoint);
+        apply(&*branch, local, kept, RowChange::Insert).await?;
+    }
+    branch.commit().await?;
+    drop(branch);
+    drop(pair);
+
+    let pair = ReplicaPair::open(directory.path())?;
+    assert_eq!(pair.send(&pair.local, &pair.remote)?.1.items.len() as i64, MANY_ROWS + 1);
+    Ok(())
+}
+
+#[tokio::test]
+async fn large_deletion_keeps_its_tombstones_until_it_is_stable() -> Result<()> {
+    let directory = directory()?;
+    let pair = ReplicaPair::open_spilling(directory.path())?;
+    let ReplicaPair { engine, local, remote } = &pair;
+    pair.write(local, 0..MANY_ROWS, RowChange::Insert).await?;
+
+    let branch = engine.site(local.site)?.begin(BranchOptions::default()).await?;
+    apply(&*branch, local, 0..MANY_ROWS, RowChange::Delete).await?;
+    let commits = branch.large_commits().filter(|commits| commits.is_large());
+    commits.ok_or_else(|| Error::internal("the deletion is not large"))?.build_commit(false).await?;
+    // The checkpoint is later than the timestamp of the built values, but does not cover their commit.
+    pair.write(remote, -1..0, RowChange::Insert).await?;
+    let earlier = pair.all_tombstones()?;
+    branch.commit().await?;
+    engine.collect_garbage(local, &earlier).await?;
+    assert_eq!(engine.tombstones(local)?, MANY_ROWS as u64);
+    assert_eq!(pair.send(local, remote)?.1.items.len() as i64, MANY_ROWS);
+
+    let log = engine.progress(local)?.0.clock;
+    engine.collect_garbage(local, &GcBounds { log, ..pair.all_tombstones()? }).await?;
+    assert_eq!(engine.tombstones(local)?, 0);
     Ok(())
 }

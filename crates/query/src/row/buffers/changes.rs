@@ -7,10 +7,8 @@
 use super::change::{Change, row_bytes};
 use super::locking::Locker;
 use super::spilled::{ChangeReader, Spilled, SpilledChanges, chunk_bytes};
-use super::usage::Usage;
 use crate::datums;
 use crate::row::bound::plan::RowPlan;
-use atoll_model::memory::BUDGET;
 use atoll_model::{ColumnMask, Result, Row, Table, Value, probes};
 use atoll_ports::cluster::{Cluster, Transaction};
 use atoll_ports::progress::Progress;
@@ -47,8 +45,6 @@ pub(crate) struct TableChanges {
     allowance: Allowance,
     /// True if a further change makes all of them spill.
     is_full: bool,
-    /// The size of all changes when they were added.
-    bytes: usize,
     spilled: Option<Box<Spilled>>,
 }
 
@@ -61,7 +57,6 @@ impl TableChanges {
             needed,
             allowance: Allowance::default(),
             is_full: false,
-            bytes: 0,
             spilled: None,
         }
     }
@@ -81,8 +76,7 @@ impl TableChanges {
 
     /// Returns true if a statement that may write its rows early should do so now.
     pub(crate) fn is_due(&self) -> bool {
-        // A request ID is valid for only one write to a leaderless table, whatever the memory of its role.
-        self.is_full && (self.table.leaderless().is_none() || self.bytes >= BUDGET.buffer_bytes())
+        self.is_full
     }
 
     /// Returns the number of stored rows to update or delete.
@@ -112,7 +106,6 @@ impl TableChanges {
     }
 
     fn make_room(&mut self, bytes: usize, space: &dyn SpillSpace) -> Result<()> {
-        self.bytes += bytes;
         if self.is_full {
             return self.spill(space);
         }
@@ -136,23 +129,6 @@ impl TableChanges {
         }
         self.spilled = Some(spilled);
         Ok(())
-    }
-
-    /// Brings spilled changes back, for a write that cannot be divided. The result counts their memory.
-    pub(crate) fn load(&mut self, space: &dyn SpillSpace) -> Result<Usage> {
-        let mut usage = Usage::default();
-        let (changed, inserted) = self.take().into_parts(space)?;
-        for change in changed {
-            let change = change?;
-            usage.add_bytes(change.bytes())?;
-            self.changed.push(change);
-        }
-        for row in inserted {
-            let row = row?;
-            usage.add(&row)?;
-            self.inserted.push(row);
-        }
-        Ok(usage)
     }
 
     /// Removes and returns all changes.
@@ -314,7 +290,7 @@ impl TableChanges {
     pub(crate) fn is_divisible(&self, plan: &RowPlan) -> bool {
         let table = &self.table;
         // A row can refer to any other row of the same call, but not to one of a later call.
-        if self.references(self) || (self.changed_rows() > 0 && table.leaderless().is_some()) {
+        if self.references(self) {
             return false;
         }
         if self.deletes() && plan.catalog.tags().any(atoll_model::Tag::References(table.id)) {
@@ -326,6 +302,10 @@ impl TableChanges {
     /// Returns true if an update may take a key or a unique value that a later one gives up.
     pub(crate) fn assigns_unique_values(&self) -> bool {
         let table = &self.table;
+        // Its rows keep their keys, and it has no other unique values.
+        if table.leaderless().is_some() {
+            return false;
+        }
         let mut constrained = table.key.clone();
         for index in &table.indexes {
             let declared = index.declared();

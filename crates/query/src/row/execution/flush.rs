@@ -43,7 +43,7 @@ pub(crate) async fn write(
             table.read_again(cx).await?;
         }
         if table.has_spilled() {
-            Box::pin(table.write_spilled(plan, cx, rules)).await?;
+            Box::pin(chunked_write::write(table, plan, cx, rules)).await?;
         } else {
             table.write(plan, cx, rules).await?;
         }
@@ -52,20 +52,11 @@ pub(crate) async fn write(
 }
 
 impl TableChanges {
-    async fn write_spilled(mut self, plan: &RowPlan, cx: &RunContext, rules: Option<&dyn RowRules>) -> Result<()> {
-        if self.table.leaderless().is_none() {
-            return chunked_write::write(self, plan, cx, rules).await;
-        }
-        let _usage = self.load(cx)?;
-        self.write(plan, cx, rules).await
-    }
-
     async fn write(mut self, plan: &RowPlan, cx: &RunContext, rules: Option<&dyn RowRules>) -> Result<()> {
         assign_hidden_keys(&self.table, &mut self.inserted, &*cx.cluster, &*cx.txn);
         let sizes = self.changed.iter().map(Change::bytes).chain(self.inserted.iter().map(|row| row_bytes(row)));
         let bytes: usize = sizes.sum();
-        // A write to a leaderless table may have a request ID, which is valid for one call.
-        let has_many_bytes = bytes > 2 * max_chunk_bytes() && self.table.leaderless().is_none();
+        let has_many_bytes = bytes > 2 * max_chunk_bytes();
         let is_divided = (has_many_bytes || self.inserted.len() > CHUNK_ROWS) && self.is_divisible(plan);
         let max_bytes = if is_divided && has_many_bytes { max_chunk_bytes() } else { usize::MAX };
         let max_rows = if is_divided { CHUNK_ROWS } else { usize::MAX };

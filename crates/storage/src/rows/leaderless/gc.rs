@@ -8,9 +8,11 @@
 
 use super::merge::MERGE_LOCK_TIMEOUT;
 use super::requests::REQUEST_RETENTION_MICROS;
-use super::{BASE_CHECKED, EncodedVersion, LOG, LeaderlessReplica, ROWS, TOMBSTONES, TRUST, VERSIONS};
-use super::{decode, parse_log_key, requests, scan_prefix};
-use crate::kv::{LockMode, LockWait, Space, Store, Txn, TxnOptions};
+use super::{
+    BASE_CHECKED, BATCH_ROWS, BATCHES, EncodedVersion, LOG, LeaderlessReplica, ROWS, TOMBSTONES, TRUST, VERSIONS,
+};
+use super::{decode, requests, scan_prefix};
+use crate::kv::{LockMode, LockWait, Space, Store, StoredValue, Txn, TxnOptions};
 use crate::rows::key::key_prefix;
 use crate::rows::large::column_prefix;
 use crate::rows::write::KEY_PREFIX_LEN;
@@ -28,6 +30,10 @@ const MAX_LOST_UPDATES: usize = 100_000;
 
 fn begin_async_commit(store: &Store) -> Txn {
     store.begin(TxnOptions { synchronous_commit: false, ..TxnOptions::default() })
+}
+
+fn key_of_entry(entry: Result<(fjall::Slice, StoredValue)>) -> Result<fjall::Slice> {
+    entry.map(|(key, _)| key)
 }
 
 /// Deletes keys in batches. No transaction may still write to these keys.
@@ -61,10 +67,19 @@ impl LeaderlessReplica {
             txn.commit().await?;
             self.truncate_log(&old_log_start, &state.logged_since).await?;
         }
-        let Some((until, floor)) = &limits.deletions else { return Ok(true) };
+        let Some((stable_at, floor)) = &limits.deletions else { return Ok(true) };
         state.floor.join(floor);
-        let is_purgeable = |timestamp: Option<u64>| timestamp.is_some_and(|timestamp| timestamp <= *until);
-        let tombstones = scan_prefix(&self.view(), &self.key(TOMBSTONES, &[]));
+        let view = self.view();
+        let (stable, unstable): (Vec<_>, Vec<_>) =
+            self.batches(&view)?.into_iter().partition(|batch| batch.committed_at <= *stable_at);
+        let until = unstable.iter().map(|batch| batch.id.began_at()).fold(*stable_at, u64::min);
+        for batch in stable {
+            if batch.committed_at <= state.logged_since.get(self.site) {
+                delete_keys(&self.store, &self.space, self.scan_batch(&view, batch.id).map(key_of_entry)).await?;
+            }
+        }
+        let is_purgeable = |timestamp: Option<u64>| timestamp.is_some_and(|timestamp| timestamp <= until);
+        let tombstones = scan_prefix(&view, &self.key(TOMBSTONES, &[]));
         let mut purgeable = tombstones
             .filter(|entry| entry.as_ref().map_or(true, |(_, stored)| is_purgeable(stored.timestamp())))
             .peekable();
@@ -72,13 +87,14 @@ impl LeaderlessReplica {
         while purgeable.peek().is_some() {
             let txn = begin_async_commit(&self.store);
             for entry in purgeable.by_ref().take(DELETE_BATCH_SIZE) {
-                let (key, _) = entry?;
+                let (key, scanned) = entry?;
                 if !self.lock_row(&txn, &key[KEY_PREFIX_LEN..], LockWait::Never).await? {
                     purged_all = false;
                     continue;
                 }
                 // The row may have been written and deleted again since the scan.
-                if let Some(stored) = txn.latest(&self.space, &key)?.filter(|stored| is_purgeable(stored.timestamp())) {
+                let latest = txn.latest(&self.space, &key)?;
+                if let Some(stored) = latest.filter(|stored| stored.timestamp() == scanned.timestamp()) {
                     state.max_purged_stamp =
                         state.max_purged_stamp.max(decode::<EncodedVersion>(stored.payload())?.stamp());
                     txn.delete(&self.space, &key)?;
@@ -95,7 +111,7 @@ impl LeaderlessReplica {
         let view = self.view();
         let scan_origin = |(origin, until)| self.scan_log(&view, origin, after.get(origin) + 1, until, false);
         let entries = until.iter().map(scan_origin).collect::<Vec<_>>().into_iter().flatten();
-        delete_keys(&self.store, &self.space, entries.map(|entry| entry.map(|(key, _)| key))).await
+        delete_keys(&self.store, &self.space, entries.map(key_of_entry)).await
     }
 
     /// Counts the replica's tombstones.
@@ -124,29 +140,28 @@ impl LeaderlessReplica {
         self.lock_replica(&begin_async_commit(&self.store), LockMode::Exclusive, LockWait::Timeout(MERGE_LOCK_TIMEOUT))
             .await?;
         let view = self.view();
-        let mut unsent = self.scan_log(&view, self.site, source.get(self.site) + 1, u64::MAX, false).peekable();
+        let mut unsent = self.logged_items(&view, self.site, source.get(self.site) + 1, u64::MAX).peekable();
         while unsent.peek().is_some() {
             let txn = begin_async_commit(&self.store);
             for entry in unsent.by_ref().take(DELETE_BATCH_SIZE) {
-                let (entry, _) = entry?;
-                match parse_log_key(&entry)? {
-                    (_, TransferItemKind::Row, key) => {
+                let (kind, key) = entry?;
+                match (kind, key.as_slice()) {
+                    (TransferItemKind::Row, key) => {
                         let lost_update = self.latest_version(&txn, key)?.0.discard_last_write(self.rules()?, key);
                         lost_update.map(|lost_update| self.record_lost_update(&txn, key, &lost_update)).transpose()?;
                     }
                     // The request's writes are discarded, so it no longer counts as executed.
-                    (_, TransferItemKind::Request, key) => {
+                    (TransferItemKind::Request, key) => {
                         txn.delete(&self.space, &self.record_key(TransferItemKind::Request, key))?
                     }
-                    (_, TransferItemKind::Loss, _) => {}
+                    (TransferItemKind::Loss, _) => {}
                 }
             }
             txn.commit().await?;
         }
         let indexes = self.codec.indexes.iter().map(|index| index.id);
-        for index in
-            [TRUST, BASE_CHECKED, LOG, ROWS, VERSIONS, TOMBSTONES].into_iter().chain(indexes).collect::<Vec<_>>()
-        {
+        let own = [TRUST, BASE_CHECKED, LOG, BATCH_ROWS, BATCHES, ROWS, VERSIONS, TOMBSTONES];
+        for index in own.into_iter().chain(indexes).collect::<Vec<_>>() {
             self.store.purge(&self.space, &self.key(index, &[]), 0).await?;
         }
         for position in &self.codec.large {
@@ -198,7 +213,7 @@ impl LeaderlessReplica {
                     committed_at <= until && committed_at + REQUEST_RETENTION_MICROS < wall_time
                 })
         });
-        delete_keys(store, space, requests.map(|entry| entry.map(|(key, _)| key))).await?;
+        delete_keys(store, space, requests.map(key_of_entry)).await?;
         let from = key_prefix(0, TransferItemKind::Loss as u16);
         let to = key_prefix(0, TransferItemKind::Loss as u16 + 1);
         let newest_first = view.scan(std::ops::Bound::Included(&from), std::ops::Bound::Excluded(&to), true);
@@ -214,6 +229,6 @@ impl LeaderlessReplica {
                     .timestamp()
                     .is_some_and(|committed_at| committed_at + LOST_UPDATE_RETENTION_MICROS < wall_time)
         });
-        delete_keys(store, space, expired_lost_updates.map(|entry| entry.map(|(key, _)| key))).await
+        delete_keys(store, space, expired_lost_updates.map(key_of_entry)).await
     }
 }

@@ -6,6 +6,8 @@
 //!
 //! The metadata uses these reserved index numbers, which follow `[fragment]` in the key:
 //!
+//! - `FFF7` and an ID: an empty value for each [batch](batches) of the log.
+//! - `FFF8`, such an ID and a row key: an empty value for each row of the batch.
 //! - `FFF9`: an empty value, present once the replica has been checked for [base rows](base).
 //! - `FFFA`: the store's `stale_mark` at the time when the replica became [trusted](trust).
 //! - `FFFB`: the table's [`SchemaFingerprint`], present once the definition has changed.
@@ -29,13 +31,16 @@
 //!   state record.
 
 mod base;
+mod batches;
 mod gc;
 mod merge;
+mod pending;
 mod requests;
 mod send;
 mod trust;
 mod write;
 
+pub use pending::PendingLog;
 pub use send::Transfer;
 
 use super::key::{after_prefix, key_prefix};
@@ -52,6 +57,8 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 const ROWS: u16 = 0;
+const BATCHES: u16 = 0xFFF7;
+const BATCH_ROWS: u16 = 0xFFF8;
 const BASE_CHECKED: u16 = 0xFFF9;
 const TRUST: u16 = 0xFFFA;
 const SCHEMA_FINGERPRINT: u16 = 0xFFFB;
@@ -155,7 +162,7 @@ impl LeaderlessReplica {
         let mut state = decode_replica_state(view.get(&self.key(REPLICA_STATE, &[]))?)?;
         let mut newer_entries = self.scan_log(view, self.site, state.clock.get(self.site) + 1, u64::MAX, true);
         if let Some((key, _)) = newer_entries.next().transpose()? {
-            state.clock.raise(self.site, parse_log_key(&key)?.0);
+            state.clock.raise(self.site, log_position(&key)?);
         }
         state.horizon.join(&state.clock);
         Ok(state)
@@ -217,12 +224,22 @@ impl LeaderlessReplica {
         view.scan(Bound::Included(&log_key(from)), Bound::Excluded(&log_key(end)), reverse)
     }
 
-    /// Appends a local change to the log. The position is assigned at commit.
+    /// Appends a local change to the log. From then on, the transaction's writes cannot spill.
     fn log_local_change(&self, txn: &Txn, kind: TransferItemKind, key: &[u8]) -> Result<()> {
+        self.note_local_change(txn);
+        self.put_local_entry(txn, kind as u8, key)
+    }
+
+    /// Declares that the commit will advance the replica's clock.
+    fn note_local_change(&self, txn: &Txn) {
         // Other replicas rely on a position once they have received it, so it must survive a crash.
         txn.require_durable();
         txn.record_size_change(&self.space, self.fragment, 0, 0);
-        txn.put(&self.space, &stamped_key(self.log_prefix(self.site), &[&[kind as u8], key].concat()), &[])
+    }
+
+    /// Writes a log entry, whose position is assigned at commit.
+    fn put_local_entry(&self, txn: &Txn, kind: u8, key: &[u8]) -> Result<()> {
+        txn.put(&self.space, &stamped_key(self.log_prefix(self.site), &[&[kind], key].concat()), &[])
     }
 
     /// Reads a row's version, including the data of all siblings, and the visible row. Returns `None` if there is
@@ -268,6 +285,22 @@ impl LeaderlessReplica {
         version: &Version,
         is_live: bool,
     ) -> Result<()> {
+        if !is_live {
+            // With an earlier timestamp, the tombstone could be purged before all replicas have it.
+            txn.require_commit_timestamp();
+        }
+        self.put_pending_version(txn, key, prior_state, version, is_live)
+    }
+
+    /// Like [`LeaderlessReplica::put_version`], for a row whose tombstone a [`PendingLog`] protects.
+    fn put_pending_version(
+        &self,
+        txn: &Txn,
+        key: &[u8],
+        prior_state: PriorRowState,
+        version: &Version,
+        is_live: bool,
+    ) -> Result<()> {
         let encoded = version.map(|row| {
             let mut encoded = vec![];
             if version.has_conflict() {
@@ -281,10 +314,6 @@ impl LeaderlessReplica {
             (PriorRowState::Tombstone, true) => txn.delete(&self.space, &self.key(TOMBSTONES, key))?,
             (PriorRowState::Absent, true) => return txn.put_new(&self.space, &self.key(VERSIONS, key), &encoded),
             _ => {}
-        }
-        if !is_live {
-            // With an earlier timestamp, the tombstone could be purged before all replicas have it.
-            txn.require_commit_timestamp();
         }
         txn.put(&self.space, &self.key(if is_live { VERSIONS } else { TOMBSTONES }, key), &encoded)
     }
@@ -312,18 +341,9 @@ fn decode_replica_state(stored: Option<StoredValue>) -> Result<ReplicaProgress> 
     stored.map_or_else(|| Ok(ReplicaProgress::default()), |stored| decode(stored.payload()))
 }
 
-/// Parses a log key into its position, kind and item key.
-fn parse_log_key(key: &[u8]) -> Result<(u64, TransferItemKind, &[u8])> {
-    let corrupt_entry = || corrupt("invalid log entry");
-    let position = key
-        .get(LOG_POSITION_OFFSET..LOG_KIND_OFFSET)
-        .and_then(|bytes| bytes.try_into().ok())
-        .ok_or_else(corrupt_entry)?;
-    let (kind, key) = key[LOG_KIND_OFFSET..].split_first().ok_or_else(corrupt_entry)?;
-    let kind = [TransferItemKind::Row, TransferItemKind::Request, TransferItemKind::Loss]
-        .into_iter()
-        .find(|candidate| *candidate as u8 == *kind);
-    Ok((u64::from_be_bytes(position), kind.ok_or_else(corrupt_entry)?, key))
+fn log_position(key: &[u8]) -> Result<u64> {
+    let position = key.get(LOG_POSITION_OFFSET..).and_then(<[u8]>::first_chunk::<8>);
+    position.copied().map(u64::from_be_bytes).ok_or_else(|| corrupt("invalid log entry"))
 }
 
 fn scan_prefix(view: &View, prefix: &[u8]) -> Scan {

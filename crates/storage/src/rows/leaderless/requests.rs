@@ -46,6 +46,13 @@ pub(super) fn fragment_of(key: &[u8]) -> Option<u32> {
     key.last_chunk::<KEY_SUFFIX_LEN>()?.first_chunk().copied().map(u32::from_be_bytes)
 }
 
+/// Returns a stored record as it is sent. Its increments can exceed any message, and no receiver uses them.
+pub(super) fn without_increments(record: &[u8]) -> Result<Vec<u8>> {
+    // The dot is the first field, so this reads no increment.
+    let (dot, _) = postcard::take_from_bytes::<Dot>(record).map_err(|_| corrupt("invalid request record"))?;
+    encode(&StoredRequest { dot, increments: vec![] })
+}
+
 fn id_key(id: &str) -> Result<Vec<u8>> {
     let too_long = || Error::new(ErrorKind::InvalidParameterValue, "request ID must be at most 255 bytes long");
     Ok([&[u8::try_from(id.len()).map_err(|_| too_long())?], id.as_bytes()].concat())
@@ -111,13 +118,13 @@ impl LeaderlessReplica {
             .table(&self.codec.table().name))
     }
 
-    /// Adds a transaction's increments to the record of its request.
-    pub(super) fn record_request(&self, txn: &Txn, id: &str, dot: Dot, increments: Increments) -> Result<()> {
+    /// Adds a transaction's increments to the record of its request. Returns its key, which the caller must log.
+    pub(super) fn record_request(&self, txn: &Txn, id: &str, dot: Dot, increments: Increments) -> Result<Vec<u8>> {
         let key = self.local_request_key(&id_key(id)?);
         let mut record = self.read_request(txn, &key)?.unwrap_or(StoredRequest { dot, increments: vec![] });
         record.increments.extend(increments);
         txn.put(&self.space, &self.record_key(TransferItemKind::Request, &key), &encode(&record)?)?;
-        self.log_local_change(txn, TransferItemKind::Request, &key)
+        Ok(key)
     }
 
     /// Merges a request record from another site. Returns false, without changing anything, if another transaction

@@ -5,7 +5,7 @@
 //! once, unless the changed keys exceed [`MAX_BUFFERED_KEY_BYTES`].
 //! Test: `replicas_converge_and_report_every_lost_update`.
 
-use super::{LeaderlessReplica, ROWS, TOMBSTONES, encode, parse_log_key, requests, scan_prefix};
+use super::{LeaderlessReplica, ROWS, TOMBSTONES, encode, requests, scan_prefix};
 use crate::kv::View;
 use atoll_model::leaderless::{
     Clock, ReplicaRole, SchemaFingerprint, TransferChunk, TransferHeader, TransferItem, TransferItemKind,
@@ -102,10 +102,8 @@ impl LeaderlessReplica {
 
     fn logged_keys(&self, view: &View, since: &Clock, until: &Clock) -> ChangedKeys {
         let scan_origin = |(origin, until): (SiteId, u64)| {
-            self.scan_log(view, origin, since.get(origin) + 1, until, false).map(move |entry| {
-                let (key, _) = entry?;
-                parse_log_key(&key).map(|(_, kind, key)| (kind, key.to_vec(), Some(origin)))
-            })
+            let items = self.logged_items(view, origin, since.get(origin) + 1, until);
+            items.map(move |item| item.map(|(kind, key)| (kind, key, Some(origin))))
         };
         let lagging_origins = until.iter().filter(|(origin, until)| since.get(*origin) < *until);
         Box::new(lagging_origins.map(scan_origin).collect::<Vec<_>>().into_iter().flatten())
@@ -148,7 +146,11 @@ impl Transfer {
     /// have it.
     fn encode_item_state(&self, kind: TransferItemKind, key: &[u8]) -> Result<Option<Vec<u8>>> {
         if kind != TransferItemKind::Row {
-            return Ok(self.view.get(&self.replica.record_key(kind, key))?.map(|stored| stored.payload().to_vec()));
+            let Some(stored) = self.view.get(&self.replica.record_key(kind, key))? else { return Ok(None) };
+            if kind == TransferItemKind::Request {
+                return requests::without_increments(stored.payload()).map(Some);
+            }
+            return Ok(Some(stored.payload().to_vec()));
         }
         self.replica
             .read_encoded_version(|key| self.view.get(key), key)?

@@ -4,6 +4,7 @@
 //! and it has no siblings (concurrent conflicting values). Tests: `set_behaves_as_sorted_array`,
 //! `only_conflicts_create_siblings`.
 
+use super::pending::PendingLog;
 use super::requests::Increments;
 use super::{EncodedVersion, LOG, LeaderlessReplica, PriorRowState, VERSIONS, decode, scan_prefix};
 use crate::kv::{LockMode, LockWait, Txn};
@@ -61,12 +62,24 @@ impl TableCodec {
 
 impl LeaderlessReplica {
     /// Applies changes like [`TableCodec::apply`](crate::rows::TableCodec::apply), and updates the row versions and the
-    /// log. `request` is the request ID for deduplication.
+    /// log. `request` is the request ID for deduplication. Without `pending`, the log is written at once, and the
+    /// transaction must fit in memory.
     ///
     /// # Errors
     /// Returns the errors of `apply`, `UniqueViolation` if the request was already executed, and `SiteUnavailable` if
     /// the replica is invalid.
-    pub async fn write(&self, txn: &Txn, wait: LockWait, changes: Vec<Change>, request: Option<&str>) -> Result<()> {
+    pub async fn write(
+        &self,
+        txn: &Txn,
+        wait: LockWait,
+        changes: Vec<Change>,
+        request: Option<&str>,
+        pending: Option<&PendingLog>,
+    ) -> Result<()> {
+        let log = |kind: TransferItemKind, key: &[u8]| match pending {
+            Some(pending) => pending.add(self, txn, kind, key),
+            None => self.log_local_change(txn, kind, key),
+        };
         self.lock_replica(txn, LockMode::Shared, wait).await?;
         self.check_trusted(txn)?;
         if let Some(request) = request {
@@ -96,13 +109,18 @@ impl LeaderlessReplica {
             let rules = self.rules()?;
             let prior_state = PriorRowState::of(&version, old.as_ref());
             let (dot, added) = version.write(rules, self.writer(txn)?, is_live.then_some(row))?;
-            self.put_version(txn, &key, prior_state, &version, is_live)?;
+            if pending.is_some() {
+                self.put_pending_version(txn, &key, prior_state, &version, is_live)?;
+            } else {
+                self.put_version(txn, &key, prior_state, &version, is_live)?;
+            }
             self.replace_visible_row(txn, old, version.visible_row(rules)).await?;
-            self.log_local_change(txn, TransferItemKind::Row, &key)?;
+            log(TransferItemKind::Row, &key)?;
             last_dot = dot;
             increments.extend(added.into_iter().filter(|_| request.is_some()).map(|added| (key.clone(), added)));
         }
-        request.map_or(Ok(()), |request| self.record_request(txn, request, last_dot, increments))
+        let Some(request) = request else { return Ok(()) };
+        log(TransferItemKind::Request, &self.record_request(txn, request, last_dot, increments)?)
     }
 
     /// Rewrites the rows that expose siblings, because the sibling data contains column names. Skips an invalid

@@ -3,6 +3,7 @@
 //! Tests that need neither faults nor a second node use one process with three sites. The others are in [`nodes`].
 
 mod columns;
+mod large;
 mod nodes;
 mod rejections;
 mod statements;
