@@ -8,7 +8,7 @@ use atoll_model::leaderless::{
 };
 use atoll_model::{Conflict, Error, ErrorKind, ParticipantId, Result, Row, SiteId, Value};
 use atoll_ports::leaderless::LeaderlessStore as _;
-use atoll_ports::site::{Branch, BranchOptions, LockMode, LockWait, Replica, RowChange};
+use atoll_ports::site::{Branch, BranchOptions, LockMode, LockWait, PreparedName, Replica, RowChange};
 use atoll_storage::{Store, StoreOptions};
 use futures::FutureExt as _;
 use std::ops::Range;
@@ -205,5 +205,29 @@ async fn large_deletion_keeps_its_tombstones_until_it_is_stable() -> Result<()> 
     let log = engine.progress(local)?.0.clock;
     engine.collect_garbage(local, &GcBounds { log, ..pair.all_tombstones()? }).await?;
     assert_eq!(engine.tombstones(local)?, 0);
+    Ok(())
+}
+
+#[tokio::test]
+async fn recovered_deletion_keeps_its_tombstones_until_it_is_stable() -> Result<()> {
+    let directory = directory()?;
+    let name = PreparedName::new("atoll_deletion")?;
+    let pair = ReplicaPair::open_spilling(directory.path())?;
+    pair.write(&pair.local, 0..MANY_ROWS, RowChange::Insert).await?;
+    let branch = pair.engine.site(pair.local.site)?.begin(BranchOptions::default()).await?;
+    apply(&*branch, &pair.local, 0..MANY_ROWS, RowChange::Delete).await?;
+    branch.prepare(&name).await?;
+    drop(branch);
+    drop(pair);
+
+    let pair = ReplicaPair::open_spilling(directory.path())?;
+    let ReplicaPair { engine, local, remote } = &pair;
+    let earlier_clock = engine.progress(local)?.0.clock;
+    engine.site(local.site)?.finish(&name, true).await?;
+    let committed_at = engine.progress(local)?.0.clock.get(local.site);
+    let earlier = GcBounds { deletions: Some((committed_at - 1, earlier_clock)), ..GcBounds::default() };
+    engine.collect_garbage(local, &earlier).await?;
+    assert_eq!(engine.tombstones(local)?, MANY_ROWS as u64);
+    assert_eq!(pair.send(local, remote)?.1.items.len() as i64, MANY_ROWS);
     Ok(())
 }

@@ -51,7 +51,8 @@ impl LeaderlessReplica {
             return Ok(());
         }
         self.put_local_entry(txn, BATCH_KIND, &id.0)?;
-        // A value that follows a log entry stores the timestamp of the commit.
+        // The log entry does not ensure this, because a prepared transaction is recovered in the order of its keys.
+        txn.require_commit_timestamp();
         txn.put(&self.space, &self.key(BATCHES, &id.0), &[])
     }
 

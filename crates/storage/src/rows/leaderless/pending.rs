@@ -81,8 +81,9 @@ impl ReplicaChanges {
                 continue;
             }
             replica.put_local_entry(txn, *kind as u8, key)?;
-            // A value that follows a log entry stores the timestamp of the commit, even in a large transaction.
+            // The earlier write of a large transaction stores an earlier timestamp.
             if has_expiring && let Some(stored) = txn.latest(space, &expiring)? {
+                txn.require_commit_timestamp();
                 txn.put(space, &expiring, stored.payload())?;
             }
         }
