@@ -9,9 +9,9 @@ use atoll_model::leaderless::{
 use atoll_model::{Conflict, Error, ErrorKind, ParticipantId, Result, Row, SiteId, Value};
 use atoll_ports::leaderless::LeaderlessStore as _;
 use atoll_ports::site::{Branch, BranchOptions, LockMode, LockWait, PreparedName, Replica, RowChange};
-use atoll_storage::{Store, StoreOptions};
+use atoll_storage::{Store, StoreOptions, TxnOptions};
 use futures::FutureExt as _;
-use std::ops::Range;
+use std::ops::{Bound, Range};
 use std::path::Path;
 use std::pin::pin;
 use std::sync::Arc;
@@ -68,6 +68,18 @@ impl ReplicaPair {
     fn all_tombstones(&self) -> Result<GcBounds> {
         let (progress, now) = self.engine.progress(&self.local)?;
         Ok(GcBounds { deletions: Some((now, progress.clock)), ..GcBounds::default() })
+    }
+
+    /// Counts the keys in the batches of the local replica's log.
+    fn batch_rows(&self) -> Result<usize> {
+        let store = self.engine.store();
+        let space = store.space(&self.local.site.to_string())?;
+        let prefix = [&self.local.fragment.0.to_be_bytes()[..], &[0xFF, 0xF8][..]].concat();
+        let mut count = 0;
+        for entry in store.begin(TxnOptions::default()).scan(&space, Bound::Unbounded, Bound::Unbounded, false) {
+            count += usize::from(entry?.0.starts_with(&prefix));
+        }
+        Ok(count)
     }
 
     /// Captures the changes that `to` lacks from `from`, for delivery at any later time.
@@ -202,8 +214,14 @@ async fn large_deletion_keeps_its_tombstones_until_it_is_stable() -> Result<()> 
     assert_eq!(engine.tombstones(local)?, MANY_ROWS as u64);
     assert_eq!(pair.send(local, remote)?.1.items.len() as i64, MANY_ROWS);
 
+    // The log also expires while a replica is down.
+    assert!(pair.batch_rows()? > 0);
     let log = engine.progress(local)?.0.clock;
-    engine.collect_garbage(local, &GcBounds { log, ..pair.all_tombstones()? }).await?;
+    engine.collect_garbage(local, &GcBounds { log, ..earlier }).await?;
+    assert_eq!(pair.batch_rows()?, 0);
+    assert_eq!(engine.tombstones(local)?, MANY_ROWS as u64);
+
+    engine.collect_garbage(local, &pair.all_tombstones()?).await?;
     assert_eq!(engine.tombstones(local)?, 0);
     Ok(())
 }

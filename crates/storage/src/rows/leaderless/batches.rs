@@ -47,7 +47,7 @@ impl LeaderlessReplica {
 
     /// Adds a batch to the log, unless all its rows have been rolled back.
     pub(super) fn log_batch(&self, txn: &Txn, id: BatchId) -> Result<()> {
-        if scan_prefix(&txn.newest_view(&self.space), &self.key(BATCH_ROWS, &id.0)).next().transpose()?.is_none() {
+        if self.scan_batch_rows(&txn.newest_view(&self.space), id).next().transpose()?.is_none() {
             return Ok(());
         }
         self.put_local_entry(txn, BATCH_KIND, &id.0)?;
@@ -68,9 +68,13 @@ impl LeaderlessReplica {
         Ok(batches)
     }
 
+    pub(super) fn scan_batch_rows(&self, view: &View, id: BatchId) -> Scan {
+        scan_prefix(view, &self.key(BATCH_ROWS, &id.0))
+    }
+
     /// Scans all keys of a batch. Its own record comes last, so that an interrupted deletion is repeated.
     pub(super) fn scan_batch(&self, view: &View, id: BatchId) -> std::iter::Chain<Scan, Scan> {
-        scan_prefix(view, &self.key(BATCH_ROWS, &id.0)).chain(scan_prefix(view, &self.key(BATCHES, &id.0)))
+        self.scan_batch_rows(view, id).chain(scan_prefix(view, &self.key(BATCHES, &id.0)))
     }
 
     /// Returns the items that `origin` has changed at the positions in `from..=to`.

@@ -111,7 +111,18 @@ impl LeaderlessReplica {
         let view = self.view();
         let scan_origin = |(origin, until)| self.scan_log(&view, origin, after.get(origin) + 1, until, false);
         let entries = until.iter().map(scan_origin).collect::<Vec<_>>().into_iter().flatten();
-        delete_keys(&self.store, &self.space, entries.map(key_of_entry)).await
+        delete_keys(&self.store, &self.space, entries.map(key_of_entry)).await?;
+        let positions = after.get(self.site) + 1..=until.get(self.site);
+        if positions.is_empty() {
+            return Ok(());
+        }
+        // Only the record of a batch must wait for a replica that is down, because it protects the tombstones.
+        for batch in self.batches(&view)? {
+            if positions.contains(&batch.committed_at) {
+                delete_keys(&self.store, &self.space, self.scan_batch_rows(&view, batch.id).map(key_of_entry)).await?;
+            }
+        }
+        Ok(())
     }
 
     /// Counts the replica's tombstones.
