@@ -39,17 +39,18 @@ async fn apply(branch: &dyn Branch, replica: &Replica, keys: Range<i64>, change:
 
 impl ReplicaPair {
     fn open(directory: &Path) -> Result<ReplicaPair> {
-        ReplicaPair::open_with(directory, StoreOptions::default())
+        ReplicaPair::open_with(directory, StoreOptions::default(), Conflict::Lww)
     }
 
     /// Opens a store whose transactions spill early.
     fn open_spilling(directory: &Path) -> Result<ReplicaPair> {
-        ReplicaPair::open_with(directory, StoreOptions { transaction_bytes: 4 << 20, ..StoreOptions::default() })
+        let options = StoreOptions { transaction_bytes: 4 << 20, ..StoreOptions::default() };
+        ReplicaPair::open_with(directory, options, Conflict::Lww)
     }
 
-    fn open_with(directory: &Path, options: StoreOptions) -> Result<ReplicaPair> {
+    fn open_with(directory: &Path, options: StoreOptions, conflict: Conflict) -> Result<ReplicaPair> {
         let store = Store::open(directory, options)?;
-        let table = table(Conflict::Lww)?;
+        let table = table(conflict)?;
         let replica = |site| Replica::new(SiteId(site), table.fragments[0].id, table.clone());
         Ok(ReplicaPair {
             engine: EmbeddedEngine::new(Arc::new(store), ParticipantId(0), 0)?,
@@ -247,5 +248,28 @@ async fn recovered_deletion_keeps_its_tombstones_until_it_is_stable() -> Result<
     engine.collect_garbage(local, &earlier).await?;
     assert_eq!(engine.tombstones(local)?, MANY_ROWS as u64);
     assert_eq!(pair.send(local, remote)?.1.items.len() as i64, MANY_ROWS);
+    Ok(())
+}
+
+#[tokio::test]
+async fn large_duplicate_request_is_undone_in_several_commits() -> Result<()> {
+    let directory = directory()?;
+    let pair = ReplicaPair::open_with(directory.path(), StoreOptions::default(), Conflict::Crdt)?;
+    let ReplicaPair { engine, local, remote } = &pair;
+    for replica in [local, remote] {
+        let branch = engine.site(replica.site)?.begin(BranchOptions::default()).await?;
+        let insert = |key| RowChange::Insert(vec![Value::Int8(key), Value::Int8(0), Value::Int8(1)]);
+        branch.apply_once(replica, (0..MANY_ROWS).map(insert).collect(), "twice").await?;
+        branch.commit().await?;
+    }
+    for (from, to) in [(local, remote), (remote, local), (local, remote)] {
+        pair.merge(to, pair.send(from, to)?).await?;
+    }
+    for replica in [local, remote] {
+        for key in [0, MANY_ROWS - 1] {
+            let row = engine.site(replica.site)?.read(replica, &[Value::Int8(key)], &[2]).await?;
+            assert_eq!(row.and_then(|row| row[2].as_i64()), Some(1));
+        }
+    }
     Ok(())
 }

@@ -50,10 +50,15 @@ impl LeaderlessReplica {
             }
         }
         for item in blocked {
-            self.put_replica_state(&txn, &replica_state)?;
-            txn.commit().await?;
-            txn = self.store.begin(TxnOptions::default());
-            self.merge_item(&txn, LockWait::Timeout(MERGE_LOCK_TIMEOUT), replica_state.role, header, item).await?;
+            loop {
+                self.put_replica_state(&txn, &replica_state)?;
+                txn.commit().await?;
+                txn = self.store.begin(TxnOptions::default());
+                let wait = LockWait::Timeout(MERGE_LOCK_TIMEOUT);
+                if self.merge_item(&txn, wait, replica_state.role, header, item).await? {
+                    break;
+                }
+            }
         }
         let logged_since = replica_state.logged_since.clone();
         if chunk.is_last {
@@ -85,7 +90,7 @@ impl LeaderlessReplica {
         replica_state.role = if is_stand_in { ReplicaRole::StandIn } else { ReplicaRole::Complete };
     }
 
-    /// Merges one item. Returns false, without changing anything, if another transaction holds a required lock.
+    /// Merges one item. Returns false if another transaction holds a required lock, or if it needs a further commit.
     async fn merge_item(
         &self,
         txn: &Txn,

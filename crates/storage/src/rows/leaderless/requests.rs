@@ -8,7 +8,7 @@
 //! Invariant: a record is written, and its increments are undone, under the lock on its request ID. The increments are
 //! undone in the same commit that removes them from the record. Test: `replicas_converge_and_report_every_lost_update`.
 
-use super::{LeaderlessReplica, PriorRowState, decode, encode, scan_prefix, wall_clock};
+use super::{LeaderlessReplica, PriorRowState, ROWS, decode, encode, scan_prefix, wall_clock};
 use crate::kv::{LockMode, LockWait, Txn, TxnOptions};
 use crate::rows::key::after_prefix;
 use crate::rows::row::corrupt;
@@ -31,6 +31,12 @@ const KEY_SUFFIX_LEN: usize = 8;
 
 /// Minimum retention of request records and maximum retention of lost-update records, in microseconds.
 pub(super) const REQUEST_RETENTION_MICROS: u64 = 3600 * 1_000_000;
+
+/// The size of the rows whose increments one commit undoes. A request can change more rows than fit in memory.
+const MAX_UNDONE_BYTES: usize = 4 << 20;
+
+/// The approximate size of the version, the log entry and the lock of a row.
+const ROW_OVERHEAD_BYTES: usize = 256;
 
 /// Counter increments, each with the key of its row.
 pub(super) type Increments = Vec<(Vec<u8>, Increment)>;
@@ -127,8 +133,8 @@ impl LeaderlessReplica {
         Ok(key)
     }
 
-    /// Merges a request record from another site. Returns false, without changing anything, if another transaction
-    /// holds a required lock.
+    /// Merges a request record from another site. Returns false if another transaction holds a required lock, or if
+    /// further increments must be undone after a commit.
     pub(super) async fn merge_request(
         &self,
         txn: &Txn,
@@ -145,21 +151,9 @@ impl LeaderlessReplica {
         let local_key = self.local_request_key(id);
         if let Some(local) =
             self.read_request(txn, &local_key)?.filter(|local| local.dot > remote.dot && !local.increments.is_empty())
+            && !self.undo_request(txn, wait, role, &local_key, local).await?
         {
-            for (row, _) in &local.increments {
-                // Writers lock the row before the request ID, so this can deadlock. The store then aborts one of the
-                // transactions.
-                if !self.lock_row(txn, row, wait).await? {
-                    return Ok(false);
-                }
-            }
-            // Skip the undo on a replica that is being rebuilt. The replica performed the undo before it lost its data,
-            // so the rows that it receives already reflect it.
-            for (row, increment) in local.increments.iter().filter(|_| role != ReplicaRole::Invalid) {
-                self.undo_increment(txn, row, increment).await?;
-            }
-            let undone_record = StoredRequest { increments: vec![], ..local };
-            txn.put(&self.space, &self.record_key(TransferItemKind::Request, &local_key), &encode(&undone_record)?)?;
+            return Ok(false);
         }
         if self.read_request(txn, key)?.is_none() {
             // Store the record without increments, because only the site that made them can undo them.
@@ -167,6 +161,41 @@ impl LeaderlessReplica {
             txn.put(&self.space, &self.record_key(TransferItemKind::Request, key), &encode(&received_record)?)?;
         }
         Ok(true)
+    }
+
+    /// Undoes the first increments of a local record. Returns true if none remains.
+    async fn undo_request(
+        &self,
+        txn: &Txn,
+        wait: LockWait,
+        role: ReplicaRole,
+        key: &[u8],
+        mut record: StoredRequest,
+    ) -> Result<bool> {
+        let mut count = 0;
+        let mut bytes = 0;
+        while bytes < MAX_UNDONE_BYTES
+            && let Some((row, _)) = record.increments.get(count)
+        {
+            // Writers lock the row before the request ID, so this can deadlock. The store then aborts one of the
+            // transactions.
+            if !self.lock_row(txn, row, wait).await? {
+                return Ok(false);
+            }
+            let stored = txn.latest(&self.space, &self.key(ROWS, row))?;
+            bytes += ROW_OVERHEAD_BYTES + row.len() + stored.map_or(0, |stored| stored.payload().len());
+            count += 1;
+        }
+        // Skip the undo on a replica that is being rebuilt. The replica performed the undo before it lost its data,
+        // so the rows that it receives already reflect it.
+        if role != ReplicaRole::Invalid {
+            for (row, increment) in &record.increments[..count] {
+                self.undo_increment(txn, row, increment).await?;
+            }
+        }
+        record.increments.drain(..count);
+        txn.put(&self.space, &self.record_key(TransferItemKind::Request, key), &encode(&record)?)?;
+        Ok(record.increments.is_empty())
     }
 
     async fn undo_increment(&self, txn: &Txn, key: &[u8], increment: &Increment) -> Result<()> {
