@@ -23,7 +23,7 @@ use crate::transaction::foreign_keys::ParentIndex;
 use crate::transaction::placement::{PlacedChange, fragments_by_region, fragments_of_children};
 use atoll_model::{
     ColumnId, ColumnMask, DetailValues, Error, ErrorKind, ForeignKey, Fragmentation, ReferentialAction, Result, Row,
-    Table, Tag, Value, probes,
+    Table, Value, probes,
 };
 use atoll_ports::cluster::{ParentChange, ParentChanges, PostponedChanges};
 use atoll_ports::site::{LockMode, RowChange};
@@ -56,13 +56,36 @@ impl Reference<'_> {
         key.columns.iter().any(|column| child.key.contains(column) || is_placing(column))
     }
 
-    /// Returns the referenced values that a change removes from a parent row, if any.
-    fn lost_values(&self, parent_change: &ParentChange) -> Option<LostValues> {
+    /// Returns true if each child is stored with the row that it references by this key.
+    fn places_children(&self) -> bool {
+        let is_derived =
+            matches!(self.child.fragmentation, Fragmentation::Derived { parent, .. } if parent == self.parent.id);
+        self.is_co_located && is_derived
+    }
+
+    /// Returns true if the co-located children of a changed row can still move to another fragment.
+    fn children_can_move(&self, ParentChange { old, new, .. }: &ParentChange) -> bool {
+        match self.child.fragmentation {
+            // Nothing moves the children of a value that is lost.
+            Fragmentation::Derived { parent, parent_column, direct: false, .. } if parent == self.parent.id => {
+                let position = self.parent.position(parent_column);
+                position.zip(new.as_ref()).is_some_and(|(at, new)| old[at].matches(&new[at]))
+            }
+            Fragmentation::Derived { direct: false, .. } => true,
+            _ => matches!(self.parent.fragmentation, Fragmentation::Derived { direct: false, .. }),
+        }
+    }
+
+    /// Returns the referenced values that a change removes from a parent row, if any. `follows_moves` is true if an
+    /// action may have moved rows since the change.
+    fn lost_values(&self, parent_change: &ParentChange, follows_moves: bool) -> Option<LostValues> {
         let Reference { parent, child, key, comparison, is_co_located } = *self;
         let values = removed_values(parent, key, parent_change)?;
         let parent_fragment = moved_to(parent, child, parent_change).unwrap_or(parent_change.from);
+        let may_have_moved = follows_moves && self.children_can_move(parent_change);
+        let is_with_parent = is_co_located && !may_have_moved;
         let only =
-            child.constrained_fragments(&key.name).or(is_co_located.then_some(parent_fragment..parent_fragment + 1));
+            child.constrained_fragments(&key.name).or(is_with_parent.then_some(parent_fragment..parent_fragment + 1));
         let fragments = only.unwrap_or_else(|| fragments_of_children(child, key, comparison, &values));
         let locked_in = if is_co_located {
             parent_change.from..parent_change.from + 1
@@ -80,12 +103,20 @@ pub(super) struct Cascades<'a> {
     pending: PostponedChanges,
     /// True if an action has written its rows in several chunks, and may thus have postponed checks.
     has_partial_writes: bool,
+    /// True if an action has moved a row to another fragment.
+    has_moved_rows: bool,
     rows_in_turn: usize,
 }
 
 impl<'a> Cascades<'a> {
     fn new(writer: &'a Writer<'a>) -> Self {
-        Cascades { writer, pending: PostponedChanges::default(), has_partial_writes: false, rows_in_turn: 0 }
+        Cascades {
+            writer,
+            pending: PostponedChanges::default(),
+            has_partial_writes: false,
+            has_moved_rows: false,
+            rows_in_turn: 0,
+        }
     }
 
     /// Applies or postpones all actions that follow from `changed`, or fails if a changed row is still referenced.
@@ -115,7 +146,9 @@ impl<'a> Cascades<'a> {
     /// Moves the co-located rows of a write. Returns its changes, unless their actions wait for the statement.
     async fn begin(&mut self, changed: ParentChanges) -> Result<Option<ParentChanges>> {
         let writer = self.writer;
-        let has_co_located = writer.catalog.with_definitions(|own| own.tags().any(Tag::DerivedFrom(changed.0.id)));
+        let has_co_located = writer
+            .catalog
+            .with_definitions(|own| own.children(&changed.0).is_some_and(|children| !children.derived.is_empty()));
         if has_co_located {
             Box::pin(self.move_co_located(&changed)).await?;
         }
@@ -195,8 +228,9 @@ impl<'a> Cascades<'a> {
         reference: &Reference<'_>,
         changes: &[ParentChange],
     ) -> Result<()> {
+        let follows_moves = self.has_moved_rows;
         let (changes, lost): (Vec<&ParentChange>, Vec<LostValues>) =
-            changes.iter().filter_map(|change| Some((change, reference.lost_values(change)?))).unzip();
+            changes.iter().filter_map(|change| Some((change, reference.lost_values(change, follows_moves)?))).unzip();
         let Some(first) = changes.first() else { return Ok(()) };
         reference.key.check_sort_keys(reference.child, reference.parent)?;
         let is_update = first.new.is_some();
@@ -457,8 +491,9 @@ impl<'a> Cascades<'a> {
             if let RowChange::Update { old, new } = &change {
                 check_not_null(child, new)?;
                 // The parent with which the row is stored may be gone, and its action still in the queue.
-                let stays = !reference.is_co_located && placement.iter().all(|at| old[*at].matches(&new[*at]));
+                let stays = !reference.places_children() && placement.iter().all(|at| old[*at].matches(&new[*at]));
                 to = Some(if stays { from } else { self.writer.placement.place_for_write(child, new).await? });
+                self.has_moved_rows |= to != Some(from);
             }
             placed.push(PlacedChange { change, from: Some(from), to });
         }

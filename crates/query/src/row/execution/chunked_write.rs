@@ -14,7 +14,7 @@ use crate::row::buffers::spilled::chunk_bytes;
 use crate::row::buffers::usage::Usage;
 use crate::row::state::context::RunContext;
 use atoll_macros::dyn_async;
-use atoll_model::{ColumnId, ColumnMask, Error, ErrorKind, Result, Row, Table, Tag, Value, probes};
+use atoll_model::{ColumnId, ColumnMask, Error, ErrorKind, Fragmentation, Result, Row, Table, Tag, Value, probes};
 use atoll_ports::cluster::{FragmentRef, KeyLock, ParentChanges, PostponedChanges, RowRules};
 use atoll_ports::progress::Progress;
 use atoll_ports::scheduler;
@@ -33,8 +33,7 @@ pub(super) async fn write(
     rules: Option<&dyn RowRules>,
 ) -> Result<()> {
     let table = &changes.table.clone();
-    let has_co_located = plan.catalog.tags().any(Tag::DerivedFrom(table.id));
-    let postponing = rules.filter(|rules| rules.is_partial() && !has_co_located);
+    let postponing = rules.filter(|rules| rules.is_partial() && !has_co_located_rows(table, plan));
     let chunk_rules = ChunkRules { postponing, ..ChunkRules::new(cx, rules, true) };
     let is_divisible = changes.is_divisible(plan);
     let progress = cx.start_work(table.id);
@@ -69,6 +68,13 @@ pub(super) async fn write(
     let postponed = std::mem::take(&mut *chunk_rules.postponed.lock());
     let plain = ChunkRules::new(cx, None, false);
     cx.txn.complete_writes(postponed, rules.unwrap_or(&plain)).await
+}
+
+/// Returns true if the fragment of another table's rows is found through their parent rows in `table`.
+fn has_co_located_rows(table: &Table, plan: &RowPlan) -> bool {
+    let tags = plan.catalog.tags();
+    let mut children = tags.tables(Tag::DerivedFrom(table.id));
+    children.any(|child| matches!(child.fragmentation, Fragmentation::Derived { direct: false, .. }))
 }
 
 /// Returns true if no other row and no cursor notices that an update is replaced with a deletion and an insertion.

@@ -295,6 +295,36 @@ fn cascades_of_a_table_with_co_located_rows_work_in_a_cluster() {
     cascade_through_co_located_rows(&mut connect(cluster.node(2)));
 }
 
+#[test]
+fn queued_actions_find_co_located_rows_after_later_actions() {
+    const TABLES: &str = "
+        CREATE TABLE origin (id int PRIMARY KEY, code int UNIQUE, shard int UNIQUE);
+        CREATE TABLE parent (id int PRIMARY KEY, code int, shard int NOT NULL, UNIQUE (id, code))
+          PARTITION BY HASH (shard) WITH (fragments = 4);
+        CREATE TABLE child (id int PRIMARY KEY, parent int NOT NULL REFERENCES parent ON DELETE CASCADE, code int,
+          origin int REFERENCES origin ON DELETE CASCADE, UNIQUE (parent, id),
+          FOREIGN KEY (parent, code) REFERENCES parent (id, code) ON UPDATE CASCADE ON DELETE CASCADE)
+          WITH (colocate_with = 'parent', colocate_on = 'parent');
+        CREATE TABLE sibling (id int PRIMARY KEY, parent int NOT NULL REFERENCES parent ON DELETE CASCADE, child int,
+          FOREIGN KEY (parent, child) REFERENCES child (parent, id) ON DELETE SET NULL (child))
+          WITH (colocate_with = 'parent', colocate_on = 'parent');
+        ALTER TABLE parent ADD FOREIGN KEY (code) REFERENCES origin (code) ON UPDATE CASCADE ON DELETE CASCADE;
+        ALTER TABLE parent ADD FOREIGN KEY (shard) REFERENCES origin (shard) ON UPDATE CASCADE ON DELETE CASCADE;
+        INSERT INTO origin SELECT g, g, g FROM generate_series(1, 20) g;
+        INSERT INTO parent SELECT id, id, id FROM origin;
+        INSERT INTO child SELECT id, id, id, id FROM origin;
+        INSERT INTO sibling SELECT id, id, id FROM origin";
+    let atoll = Atoll::start();
+    let client = &mut connect(&atoll);
+    run(client, TABLES);
+    // The second key moves the parents and their children, while the change of the first is in the queue.
+    run(client, "UPDATE origin SET code = code + 100, shard = shard + 101");
+    assert_eq!(rows(client, "SELECT count(*) FROM child WHERE code = id + 100"), ["20"]);
+    // The siblings are updated after their parents have been deleted.
+    run(client, "DELETE FROM origin WHERE id > 5");
+    assert_eq!(rows(client, "SELECT count(*), count(child) FROM sibling"), ["5,5"]);
+}
+
 /// PostgreSQL rejects these updates, because it checks each row at once.
 #[test]
 fn unique_values_are_checked_against_the_final_rows() {
