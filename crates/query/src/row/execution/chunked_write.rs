@@ -54,7 +54,7 @@ pub(super) async fn write(
         let chunk: Vec<RowChange> = chunk.into_iter().filter_map(|change| change.into_row_change(table)).collect();
         if !may_block {
             writer.write(chunk).await?;
-        } else if writer.try_write(&chunk, &chunk_rules).await?.is_some() {
+        } else if !writer.try_write(&chunk, &chunk_rules).await? {
             blocked.push(chunk, cx)?;
         }
     }
@@ -83,11 +83,15 @@ fn may_reinsert(changes: &TableChanges, plan: &RowPlan, cx: &RunContext) -> bool
     let placement = table.placement_positions();
     let is_affected =
         |columns: &[ColumnId]| changes.assigns(|at| placement.contains(&at) || columns.contains(&table.columns[at].id));
-    // An adopted table can have triggers and foreign keys that the catalog does not know.
-    table.fragments.iter().all(|fragment| fragment.adopted.is_empty())
+    !is_adopted(table)
         && !cx.nesting.trackers.tracks(table.id)
         && !plan.catalog.tags().any(Tag::DerivedFrom(table.id))
         && !plan.catalog.tags().references_to(table.id).any(|(_, key)| is_affected(&key.parent_columns))
+}
+
+/// Returns true if a table can have triggers and foreign keys that the catalog does not know.
+fn is_adopted(table: &Table) -> bool {
+    table.fragments.iter().any(|fragment| !fragment.adopted.is_empty())
 }
 
 struct ChunkWriter<'a> {
@@ -112,21 +116,21 @@ impl ChunkWriter<'_> {
         self.cx.interrupt.check()
     }
 
-    /// Writes a chunk unless it is blocked. Returns the violation in that case.
-    async fn try_write(&self, chunk: &[RowChange], rules: &ChunkRules<'_>) -> Result<Option<Error>> {
+    /// Writes a chunk unless it is blocked. Returns false in that case.
+    async fn try_write(&self, chunk: &[RowChange], rules: &ChunkRules<'_>) -> Result<bool> {
         let RunContext { txn, nesting, .. } = self.cx;
         rules.has_actions.store(false, Ordering::Relaxed);
         let savepoint = nesting.trackers.savepoint(&**txn);
         let written = computed::write(self.plan, self.cx, self.table, chunk.to_vec(), self.rules).await;
         let is_conflict =
             |error: &Error| matches!(error.kind(), ErrorKind::UniqueViolation | ErrorKind::ExclusionViolation);
-        let violation = match written {
-            Ok(()) => None,
+        let is_blocked = match written {
+            Ok(()) => false,
             // The triggers of an action cannot be repeated, and the chunk itself has passed its checks by then.
-            Err(error) if is_conflict(&error) && !rules.has_actions.load(Ordering::Relaxed) => Some(error),
+            Err(error) if is_conflict(&error) && !rules.has_actions.load(Ordering::Relaxed) => true,
             Err(error) => return Err(error),
         };
-        if violation.is_some() {
+        if is_blocked {
             probes::rare("statement: a chunk needs a value of a later one");
             nesting.trackers.rollback_to(&**txn, savepoint);
         } else {
@@ -135,36 +139,49 @@ impl ChunkWriter<'_> {
         }
         txn.release(savepoint);
         self.pause().await?;
-        Ok(violation)
+        Ok(!is_blocked)
     }
 
     /// Writes the blocked chunks, the last one first. That order suits an update which shifts all keys upwards.
     async fn write_blocked(&self, blocked: Spool<Chunks>, rules: &ChunkRules<'_>, may_reinsert: bool) -> Result<()> {
         let mut remaining = Spool::<Chunks>::default();
-        let mut last_violation = None;
         for index in (0..blocked.len()).rev() {
             let chunk = blocked.get(index)?;
-            if let Some(violation) = self.try_write(&chunk, rules).await? {
-                last_violation = Some(violation);
+            if !self.try_write(&chunk, rules).await? {
                 remaining.push(chunk, self.cx)?;
             }
         }
         drop(blocked);
-        let Some(violation) = last_violation else { return Ok(()) };
+        if remaining.is_empty() {
+            return Ok(());
+        }
         if may_reinsert && remaining.has_spilled() {
             return self.reinsert(remaining, rules).await;
         }
         let mut usage = Usage::default();
         let mut all = Vec::new();
-        for chunk in remaining {
-            let chunk = chunk?;
+        for index in 0..remaining.len() {
+            let chunk = remaining.get(index)?;
             if usage.add_bytes(Chunks::size(&chunk)).is_err() {
-                // PostgreSQL checks each row at once, so it also rejects rows that block each other.
-                return Err(violation);
+                drop((all, usage));
+                return self.reject(remaining, rules).await;
             }
             all.extend(chunk);
         }
         self.write(all).await
+    }
+
+    /// Fails for chunks that block each other and do not fit in memory.
+    async fn reject(&self, chunks: Spool<Chunks>, rules: &ChunkRules<'_>) -> Result<()> {
+        if !is_adopted(self.table) {
+            // This finds a real violation. The statement fails either way, so nothing notices the deletions.
+            self.reinsert(chunks, rules).await?;
+        }
+        let name = &self.table.name;
+        let message = format!("too many rows of table \"{name}\" exchange unique values in one statement");
+        Err(Error::new(ErrorKind::ProgramLimit, message)
+            .detail("These rows must be written together, and do not fit in memory.")
+            .hint("Assign unused values first, and the final values in a second statement."))
     }
 
     /// Deletes the old rows of chunks that block each other, and then inserts their new rows.

@@ -1,7 +1,7 @@
 //! Compares statements whose changes, results and trigger events spill with PostgreSQL.
 
 use atoll_e2e::cluster::Cluster;
-use atoll_e2e::server::{Atoll, PostgreSql};
+use atoll_e2e::server::{Atoll, PostgreSql, Server as _};
 use atoll_e2e::sql_helpers::{await_query_result, connect, expect_sql_error, rows, run, verify_findings};
 use atoll_e2e::wire::Client;
 use std::thread;
@@ -337,6 +337,22 @@ fn unique_values_are_checked_against_the_final_rows() {
     assert_eq!(expect_sql_error(client, "UPDATE t SET u = greatest(1601 - u, 2)").0, "23505");
     assert_eq!(rows(client, "SELECT count(*) FROM t JOIN source USING (id, name) WHERE id + u = 1602"), ["1600"]);
     assert_eq!(verify_findings(client, "VERIFY TABLE t"), [""; 0]);
+}
+
+#[test]
+fn exchange_of_referenced_values_must_fit_in_memory() {
+    let atoll = Atoll::start();
+    let admin = &mut connect(&atoll);
+    run(admin, "CREATE TABLE t (id int PRIMARY KEY, u int UNIQUE, pad text)");
+    run(admin, "CREATE TABLE child (u int REFERENCES t (u))");
+    run(admin, "INSERT INTO t SELECT g, g, repeat('x', 1900) FROM generate_series(1, 14000) g");
+    run(admin, "CREATE ROLE loader LOGIN; GRANT ALL ON t TO loader");
+    run(admin, "ALTER ROLE loader SET atoll.memory_limit = '40MB'");
+    let client = &mut Client::connect(atoll.address(), "loader", atoll.database()).expect("the role should log in");
+    await_query_result(client, "SHOW atoll.memory_limit", &["40MB"]);
+    assert_eq!(expect_sql_error(client, "UPDATE t SET u = 14001 - u").0, "54000");
+    assert_eq!(expect_sql_error(client, "UPDATE t SET u = greatest(14001 - u, 2)").0, "23505");
+    assert_eq!(rows(client, "SELECT count(*) FROM t WHERE u = id"), ["14000"]);
 }
 
 #[test]
