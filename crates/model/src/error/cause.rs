@@ -18,6 +18,8 @@ pub enum Cause {
     SiteOutage,
     /// A replica group or one of its members is unavailable, although the group's host works.
     GroupOutage,
+    /// A replica of a leaderless table has not caught up yet, but its transfer advances.
+    CatchingUp,
     /// An unqualified name matches no column. This cause is not sent to other nodes.
     UnknownColumn,
     /// A datetime template has a separator that the SQL standard forbids. This cause is not sent to other nodes.

@@ -13,6 +13,7 @@ const CONCURRENT_UPDATE: &str = "could not serialize access due to concurrent up
 const LEADER_CHANGE_END: &str = "\" that ran the transaction failed or is no longer the leader";
 const MEMORY_SHORTAGE: &str = "out of memory";
 const UNKNOWN_DEFINITION: &str = "the node was started anew";
+const CATCHING_UP: &str = "it is still receiving changes";
 const TRANSACTION_ENDED: &str = "the transaction has ended";
 const SITE_START: &str = "site \"";
 const GROUP_START: &str = "replica group \"";
@@ -50,6 +51,7 @@ fn remote_cause(error: &Error) -> Cause {
         ErrorKind::SiteUnavailable if message.starts_with(GROUP_START) || message.starts_with(MEMBER_START) => {
             Cause::GroupOutage
         }
+        ErrorKind::SiteUnavailable if last_clause == CATCHING_UP => Cause::CatchingUp,
         _ => Cause::Other,
     }
 }
@@ -82,6 +84,11 @@ impl Error {
     /// Creates the error for [`Cause::UnknownDefinition`] (08006).
     pub fn unknown_definition() -> Error {
         Error::new(ErrorKind::SiteUnavailable, UNKNOWN_DEFINITION).because(Cause::UnknownDefinition)
+    }
+
+    /// Creates the error for [`Cause::CatchingUp`] (08006). Its context must name the replica.
+    pub fn catching_up() -> Error {
+        Error::new(ErrorKind::SiteUnavailable, CATCHING_UP).because(Cause::CatchingUp)
     }
 
     /// Creates an error for [`Cause::SiteOutage`] (08006). `state` completes the sentence, as in "is down".
@@ -147,6 +154,7 @@ mod tests {
             (lost().at_unavailable_site("s"), Cause::SiteOutage, "site \"s\" is unavailable: lost"),
             (Error::group_outage("g", "is down"), Cause::GroupOutage, "replica group \"g\" is down"),
             (Error::member_outage("m", "is down"), Cause::GroupOutage, "member \"m\" is down"),
+            (Error::catching_up().context("r"), Cause::CatchingUp, "r: it is still receiving changes"),
             (lost(), Cause::Other, "lost"),
         ]
     }

@@ -76,6 +76,9 @@ pub(super) struct LocalReplica {
     pub(super) is_base_registered: AtomicBool,
     pub(super) received_rows: AtomicU64,
     pub(super) received_bytes: AtomicU64,
+    /// The number of merged chunks of a log that another chunk has followed. A failed transfer resets it, because the
+    /// next one begins again.
+    pub(super) merged_chunks: AtomicU64,
 }
 
 /// State retained between maintenance steps of a replica.
@@ -194,10 +197,19 @@ impl LocalReplica {
     fn new(site: SiteId) -> Arc<LocalReplica> {
         let received_rows = AtomicU64::new(0);
         let received_bytes = AtomicU64::new(0);
+        let merged_chunks = AtomicU64::new(0);
         let maintenance = Arc::default();
         let cached_progress = Mutex::default();
         let is_base_registered = AtomicBool::new(false);
-        Arc::new(LocalReplica { site, maintenance, cached_progress, is_base_registered, received_rows, received_bytes })
+        Arc::new(LocalReplica {
+            site,
+            maintenance,
+            cached_progress,
+            is_base_registered,
+            received_rows,
+            received_bytes,
+            merged_chunks,
+        })
     }
 }
 

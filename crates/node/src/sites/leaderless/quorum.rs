@@ -16,17 +16,21 @@ use super::layout::{Layout, LeaderlessFragment, LeaderlessReplicaId, unavailable
 use super::transfer::incomplete_replica_error;
 use super::wire::{CatchUp, LeaderlessRequest};
 use atoll_model::leaderless::{Clock, ReplicaProgress, ReplicaRole, TransferRequest};
-use atoll_model::{Error, ErrorKind, Fragment, FragmentId, Result, SiteId, costly_invariant, invariant, probes};
+use atoll_model::{Cause, Error, ErrorKind, Fragment, FragmentId, Result, SiteId, costly_invariant, invariant, probes};
 use atoll_ports::leaderless::AckCount;
 use atoll_ports::task::{self, delay_point};
 use atoll_ports::work::{fork, try_join_all};
 use atoll_protocol::leaderless::{Acks, AllocationStatus, SyncAction};
 use futures::stream::{FuturesUnordered, StreamExt as _};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 /// Time that a replica has to catch up to a required clock.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Time within which a replica reports whether it has caught up.
+const CATCH_UP_RESPONSE_TIMEOUT: Duration = CATCH_UP_TIMEOUT.saturating_add(Duration::from_secs(1));
 
 /// Delay before a replica retries a pull.
 const RETRY_DELAY: Duration = Duration::from_millis(20);
@@ -210,7 +214,7 @@ impl Replicator {
     /// Waits until a write quorum has the changes of the origin replica up to the clock `required`.
     ///
     /// # Errors
-    /// `StatementCompletionUnknown` if the quorum is not reached in time.
+    /// `StatementCompletionUnknown` if the missing replicas stop receiving these changes.
     pub(crate) async fn wait_for_write_quorum(
         &self,
         (fragment, origin): LeaderlessReplicaId,
@@ -235,16 +239,21 @@ impl Replicator {
                     "a replica acknowledges only the writes that it has"
                 );
                 let record = |error: &Error| self.damaged.record_merge_error((fragment, site), required, error);
-                (site, response.inspect_err(record).is_ok())
+                (site, is_stand_in, response.inspect_err(record).err().map(|error| error.cause()))
             })
         };
         let mut pending: FuturesUnordered<_> = acks.pending().iter().copied().map(send_request).collect();
-        let deadline = Instant::now() + CATCH_UP_TIMEOUT;
+        let mut deadline = Instant::now() + CATCH_UP_RESPONSE_TIMEOUT;
         while !acks.is_met()
             && acks.can_be_met()
-            && let Ok(Some((site, acknowledged))) = timeout_at(deadline, pending.next()).await
+            && let Ok(Some((site, is_stand_in, failure))) = timeout_at(deadline, pending.next()).await
         {
-            pending.extend(acks.record_response(site, acknowledged).map(|site| send_request((site, true))));
+            if failure == Some(Cause::CatchingUp) {
+                deadline = Instant::now() + CATCH_UP_RESPONSE_TIMEOUT;
+                pending.push(send_request((site, is_stand_in)));
+            } else {
+                pending.extend(acks.record_response(site, failure.is_none()).map(|site| send_request((site, true))));
+            }
         }
         let (natural, hinted) = acks.acknowledged();
         if acks.is_met() {
@@ -327,18 +336,19 @@ impl Replicator {
             let site = request.replica.1;
             let message = LeaderlessRequest::CatchUp(request);
             return tokio::select! {
-                response = self.call(node, &message, CATCH_UP_TIMEOUT + Duration::from_secs(1)) => response,
+                response = self.call(node, &message, CATCH_UP_RESPONSE_TIMEOUT) => response,
                 () = link.wait_for_failure() => Err(Error::site_outage(&layout.name_of(site), "cannot be reached")),
             };
         }
         if let Some(progress) = self.has_reached(&layout, &request)? {
             return Ok(progress);
         }
-        let fragment_info = layout.local(request.replica)?.0;
-        let site = request.replica.1;
+        let (fragment_info, local) = layout.local(request.replica)?;
+        let merged_chunks = local.merged_chunks.load(Ordering::Relaxed);
         let this = self.to_arc();
+        let pulled = request.clone();
         // Use a separate task, so that the transfer continues if the caller stops waiting.
-        let task = task::spawn(async move { this.pull_until_caught_up(request).await });
+        let task = task::spawn(async move { this.pull_until_caught_up(pulled).await });
         let cause = match timeout(CATCH_UP_TIMEOUT, task).await {
             Ok(Ok(Ok(progress))) => return Ok(progress),
             Ok(Ok(Err(error))) if error.kind() == ErrorKind::StoreDamaged => return Err(error),
@@ -346,12 +356,16 @@ impl Replicator {
             Ok(Err(error)) => return Err(error.into_error()),
             Err(_) => "timed out".to_owned(),
         };
+        // Background maintenance may have pulled the changes, and kept its lock to truncate a long log.
+        if let Some(progress) = self.has_reached(&layout, &request)? {
+            return Ok(progress);
+        }
+        let is_advancing = local.merged_chunks.load(Ordering::Relaxed) > merged_chunks;
+        let error = if is_advancing { Error::catching_up() } else { unavailable(cause) };
         let fragment = &fragment_info.fragment().name;
-        let site = layout.name_of(site);
-        Err(unavailable(format!(
-            "the replica of fragment \"{fragment}\" on site \"{site}\" could not catch up: {cause}"
-        ))
-        .hint(
+        let site = layout.name_of(local.site);
+        let context = format!("the replica of fragment \"{fragment}\" on site \"{site}\" could not catch up");
+        Err(error.context(context).hint(
             "atoll.leaderless_copies shows the progress of each replica. Use RESET atoll.session_clock to read without \
 the session guarantees.",
         ))

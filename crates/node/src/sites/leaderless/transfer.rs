@@ -37,10 +37,12 @@ impl Replicator {
         source: SiteId,
         request: TransferRequest,
     ) -> Result<()> {
-        let source = self
-            .open_transfer(layout, source, TransferOpenRequest::Transfer((fragment_info.id(), source), request.clone()))
-            .await?;
-        self.receive(fragment_info, local, &request, source).await
+        let opening = TransferOpenRequest::Transfer((fragment_info.id(), source), request.clone());
+        let outcome = match self.open_transfer(layout, source, opening).await {
+            Ok(source) => self.receive(fragment_info, local, &request, source).await,
+            Err(error) => Err(error),
+        };
+        outcome.inspect_err(|_| local.merged_chunks.store(0, Ordering::Relaxed))
     }
 
     /// Merges all rows of the stale replica on `site` into a stale local replica, which stays stale. The caller must
@@ -138,6 +140,8 @@ impl Replicator {
             if is_last {
                 return Ok(());
             }
+            // No commit waits for a copy of all rows, which can take hours.
+            local.merged_chunks.fetch_add(u64::from(!header.is_full), Ordering::Relaxed);
             message = self.next_message(&mut source).await?;
             chunk = decode::<TransferChunk>(&message)?;
         }
