@@ -1,17 +1,21 @@
 //! Reads a changefeed's events from a repository: the rows of a backup, and then the change log.
 //!
-//! The tables of each transaction are those that the changefeed had in the catalog of that time. After an online
-//! rewrite, the rows of another backup [interrupt the log](atoll_ports::changefeed::Republication).
+//! The tables of each transaction are those that the changefeed had in the catalog of that time. After an online fill
+//! of columns, the rows of another backup [interrupt the log](atoll_ports::changefeed::Republication).
 //!
 //! Invariant: a reader that starts at a batch's position returns exactly the events after that batch.
+
+mod staged;
 
 use crate::log::{LogArchive, LogEnd, LogEvent, LogReader};
 use crate::{Chunk, RepositoryStore};
 use atoll_model::{Catalog, Error, ErrorKind, RelationId, Result, Row, Table, Value, costly_invariant, probes};
-use atoll_ports::change_log::{LoggedAction, LoggedChange, Stamp};
+use atoll_ports::change_log::{LoggedAction, LoggedChange, LoggedRows, StagedChange, Stamp};
 use atoll_ports::changefeed::{ChangeEvent, FeedPhase, FeedPosition};
 use atoll_ports::site::RowChange;
+use staged::{RecordPosition, StagedReader, decode_table};
 use std::collections::{BTreeMap, VecDeque};
+use std::path::PathBuf;
 use std::sync::Arc;
 
 /// The size in bytes after which a batch ends with its transaction.
@@ -29,6 +33,7 @@ pub struct FeedReader {
     feed: RelationId,
     store: RepositoryStore,
     archive: LogArchive,
+    spill_dir: PathBuf,
     position: FeedPosition,
     log: Option<LogReader>,
     /// The last catalog that was read from the log, with its stamp.
@@ -47,11 +52,26 @@ struct Unit {
     /// The number of events that have been read, including those that were published before.
     count: u64,
     pending: VecDeque<ChangeEvent>,
+    /// The number of the transaction's records that have been read.
+    records: u64,
+    /// The remaining rows of a staged change, with the definition that describes them.
+    staged: Option<(Arc<Table>, StagedReader)>,
+    /// The table whose rekey comes next, if its rows were staged.
+    staged_rekey: Option<RelationId>,
 }
 
 impl Unit {
     fn new(catalog: Arc<Catalog>, stamp: Stamp) -> Self {
-        Unit { catalog, definitions: BTreeMap::new(), stamp, count: 0, pending: VecDeque::new() }
+        Unit {
+            catalog,
+            definitions: BTreeMap::new(),
+            stamp,
+            count: 0,
+            pending: VecDeque::new(),
+            records: 0,
+            staged: None,
+            staged_rekey: None,
+        }
     }
 
     fn push(&mut self, table: &Arc<Table>, (before, after): (Option<Row>, Option<Row>), is_snapshot: bool) {
@@ -63,24 +83,53 @@ impl Unit {
         self.count += 1;
     }
 
-    /// Describes the next changes of a table by a definition, unless the transaction has dropped its schema or a type.
+    /// Adds the events of some changes. Returns false instead if the log lacks some of their values.
+    fn push_rows(&mut self, table: &Arc<Table>, rows: LoggedRows) -> bool {
+        let is_copy = rows.is_copy;
+        let mut changes = rows.into_changes(table);
+        changes.retain(|own| !matches!(own, RowChange::Update { old, new } if looks_unchanged(table, old, new)));
+        if changes.iter().any(RowChange::has_unread_values) {
+            return false;
+        }
+        for change in changes {
+            let images = match change {
+                RowChange::Insert(new) => (None, Some(new)),
+                RowChange::Update { old, new } => (Some(old), Some(new)),
+                RowChange::Delete(old) => (Some(old), None),
+            };
+            self.push(table, images, is_copy);
+        }
+        true
+    }
+
+    /// Describes the next changes of a table by a definition.
     fn define(&mut self, json: &str) -> Result<()> {
-        let damaged = |error| Error::new(ErrorKind::DataCorrupted, format!("could not decode a logged table: {error}"));
-        let table = Table::from_json(json).map_err(damaged)?;
+        if let Some(table) = self.resolve(decode_table(json)?) {
+            self.definitions.insert(table.id, table);
+        }
+        Ok(())
+    }
+
+    /// Returns a definition, or the table's last one if the transaction has dropped its schema or one of its types.
+    fn resolve(&self, table: Table) -> Option<Arc<Table>> {
         let mut types = table.columns.iter().filter_map(|column| column.declared?.ty.object());
         let is_complete = types.all(|id| self.catalog.objects().securable(id).is_some())
             && self.catalog.schemas().contains_key(&table.name.schema());
         if is_complete {
-            self.definitions.insert(table.id, Arc::new(table));
-        } else if let Some(last) = self.catalog.tables().get(&table.id) {
-            // The fill of a shadow column must give no events, although the column is visible in the end.
-            let mut last = Table::clone(last);
-            for column in &mut last.columns {
-                column.hidden |= table.position(column.id).is_some_and(|position| table.columns[position].hidden);
-            }
-            self.definitions.insert(table.id, Arc::new(last));
+            return Some(Arc::new(table));
         }
-        Ok(())
+        // The fill of a shadow column must give no events, although the column is visible in the end.
+        let mut last = Table::clone(self.catalog.tables().get(&table.id)?);
+        for column in &mut last.columns {
+            column.hidden |= table.position(column.id).is_some_and(|position| table.columns[position].hidden);
+        }
+        Some(Arc::new(last))
+    }
+
+    /// Returns the current definition of a table, if the changefeed publishes it.
+    fn published_table(&self, feed: RelationId, id: RelationId) -> Option<Arc<Table>> {
+        let last = self.catalog.tables().get(&id).filter(|_| self.table_ids(feed).contains(&id))?;
+        Some(self.definitions.get(&id).unwrap_or(last).clone())
     }
 
     fn table_ids(&self, feed: RelationId) -> &[RelationId] {
@@ -97,11 +146,11 @@ enum Step {
 }
 
 impl FeedReader {
-    /// Creates a reader.
-    pub fn new(feed: RelationId, store: RepositoryStore, position: FeedPosition) -> Self {
+    /// Creates a reader, whose temporary files are in `spill_dir`.
+    pub fn new(feed: RelationId, store: RepositoryStore, spill_dir: PathBuf, position: FeedPosition) -> Self {
         let archive = LogArchive::new(store.objects().clone(), position.after.log);
         let unit = Unit::new(Arc::new(Catalog::initial()), position.after.stamp);
-        FeedReader { feed, store, archive, position, log: None, logged_catalog: None, chunks: None, unit }
+        FeedReader { feed, store, archive, spill_dir, position, log: None, logged_catalog: None, chunks: None, unit }
     }
 
     /// Returns the position after the last batch.
@@ -147,6 +196,7 @@ impl FeedReader {
                     events.truncate(count);
                     self.position = position;
                     self.log = None;
+                    self.unit.staged = None;
                     return Ok(events);
                 }
             };
@@ -220,6 +270,14 @@ impl FeedReader {
     }
 
     async fn read_log(&mut self, archived: Stamp) -> Result<Step> {
+        if let Some((table, reader)) = self.unit.staged.take() {
+            if let Some((rows, rest)) = reader.next().await? {
+                let are_whole = self.unit.push_rows(&table, rows);
+                assert!(are_whole, "the reader of staged rows returns no unread values");
+                self.unit.staged = Some((table, rest));
+            }
+            return Ok(Step::WithinTransaction);
+        }
         let after = self.position.after.stamp;
         let backup = self.position.republication.as_ref().and_then(|own| own.backup.as_ref());
         let end = backup.map_or(archived, |(_, stamp)| archived.min(*stamp));
@@ -232,7 +290,9 @@ impl FeedReader {
             return Ok(Step::End);
         }
         let log = self.log.get_or_insert_with(|| self.archive.read(after, LogEnd::Stamp(end)));
-        Ok(match log.next().await.map_err(suggest_restart)? {
+        let event = log.next().await.map_err(suggest_restart)?;
+        self.unit.records += u64::from(matches!(event, Some(LogEvent::Change(_))));
+        Ok(match event {
             Some(LogEvent::Begin { stamp, catalog }) => {
                 costly_invariant!(after < stamp, "a changefeed reads no transaction twice");
                 let logged = match self.logged_catalog.take().filter(|(loaded, _)| *loaded == catalog) {
@@ -245,6 +305,9 @@ impl FeedReader {
             Some(LogEvent::Change(LoggedChange { action: LoggedAction::Definition(json), .. })) => {
                 self.unit.define(&json)?;
                 Step::WithinTransaction
+            }
+            Some(LogEvent::Change(LoggedChange { table, action: LoggedAction::StagedChange(change) })) => {
+                Box::pin(self.open_staged(table, &change)).await?
             }
             Some(LogEvent::Change(change)) => self.add(change),
             Some(LogEvent::Commit) => {
@@ -259,6 +322,23 @@ impl FeedReader {
         })
     }
 
+    /// Starts to read the rows of the staged change whose record has just been read.
+    async fn open_staged(&mut self, id: RelationId, change: &StagedChange) -> Result<Step> {
+        let Some(mut table) = self.unit.published_table(self.feed, id) else { return Ok(Step::WithinTransaction) };
+        let end = RecordPosition { stamp: self.unit.stamp, number: self.unit.records };
+        let opened = StagedReader::open(&self.archive, self.spill_dir.clone(), change, end).await;
+        let Some(reader) = opened.map_err(suggest_restart)? else {
+            return Ok(self.add_gap(&table, "the rows of a schema change are incomplete"));
+        };
+        if let Some(target) = reader.target() {
+            table = self.unit.resolve(Table { id, ..target.clone() }).unwrap_or(table);
+            self.unit.push(&table, (None, None), true);
+            self.unit.staged_rekey = Some(id);
+        }
+        self.unit.staged = Some((table, reader));
+        Ok(Step::WithinTransaction)
+    }
+
     fn add(&mut self, LoggedChange { table, action }: LoggedChange) -> Step {
         if let LoggedAction::Remove(removal) = &action {
             let published = self.unit.table_ids(self.feed);
@@ -270,37 +350,25 @@ impl FeedReader {
             };
         }
         let unit = &mut self.unit;
-        let Some(table) =
-            unit.catalog.tables().get(&table).filter(|_| unit.table_ids(self.feed).contains(&table)).cloned()
-        else {
-            return Step::WithinTransaction;
-        };
-        let table = unit.definitions.get(&table.id).cloned().unwrap_or(table);
+        let Some(table) = unit.published_table(self.feed, table) else { return Step::WithinTransaction };
         match action {
             LoggedAction::Rows(rows) => {
-                let is_copy = rows.is_copy;
-                let mut changes = rows.into_changes(&table);
-                changes
-                    .retain(|own| !matches!(own, RowChange::Update { old, new } if looks_unchanged(&table, old, new)));
-                if changes.iter().any(RowChange::has_unread_values) {
+                let are_whole = unit.push_rows(&table, rows);
+                if !are_whole {
                     return self.add_gap(&table, "a transaction changed it, and then added it to the changefeed");
-                }
-                for change in changes {
-                    let images = match change {
-                        RowChange::Insert(new) => (None, Some(new)),
-                        RowChange::Update { old, new } => (Some(old), Some(new)),
-                        RowChange::Delete(old) => (Some(old), None),
-                    };
-                    unit.push(&table, images, is_copy);
                 }
             }
             LoggedAction::Truncate => unit.push(&table, (None, None), false),
             LoggedAction::Rewrite => unit.push(&table, (None, None), true),
-            // The table of a changefeed is rekeyed only if its events keep their keys.
+            LoggedAction::Rekey(_) if unit.staged_rekey == Some(table.id) => unit.staged_rekey = None,
+            // A rekey lacks staged rows if its transaction has added the changefeed later, or after a skipped gap.
             LoggedAction::FilledColumns | LoggedAction::Rekey(_) => {
                 self.position.republication.get_or_insert_default().tables.insert(table.id);
             }
-            LoggedAction::Remove(_) | LoggedAction::Definition(_) => {}
+            LoggedAction::Remove(_)
+            | LoggedAction::Definition(_)
+            | LoggedAction::StagedRows(..)
+            | LoggedAction::StagedChange(_) => {}
             LoggedAction::Gap(cause) => return self.add_gap(&table, &cause.to_string()),
         }
         Step::WithinTransaction

@@ -115,6 +115,25 @@ pub enum LoggedAction {
     /// Columns became visible whose values were logged as updates of hidden ones. Only changefeeds need this record.
     /// Release 0.5.0 cannot read it.
     FilledColumns,
+    /// Copies of unchanged rows for the [`StagedChange`] with this stamp. Release 0.5.0 cannot read this record.
+    StagedRows(Stamp, LoggedRows),
+    /// Gives changefeeds the rows of the [`Remove`](LoggedAction::Remove) or [`Rekey`](LoggedAction::Rekey) that comes
+    /// next. Release 0.5.0 cannot read this record.
+    StagedChange(Box<StagedChange>),
+}
+
+/// A schema change whose rows were *staged*: other transactions have logged them beforehand, while writes continued.
+///
+/// Each staged row was read after all commits up to `since`. The rows at this record are therefore the staged ones,
+/// overlaid with the table's changes after that stamp.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct StagedChange {
+    /// The stamp before the first row was read.
+    pub since: Stamp,
+    /// The JSON of the table before the change, without its fragments.
+    pub definition: String,
+    /// The bounds of the rows that leave the table. `None` for a rekey.
+    pub removed: Option<atoll_model::PartitionBounds>,
 }
 
 /// Rows that leave a table together. Release 0.5.0 cannot read this record.
@@ -124,7 +143,8 @@ pub struct Removal {
     pub bounds: atoll_model::PartitionBounds,
     /// The table that has the rows from now on. It has the same key, and the same IDs for its columns.
     pub target: Option<RelationId>,
-    /// The tables for which the deletion or insertion of each row follows, because changefeeds publish them.
+    /// The tables for which the log has the deletion or insertion of each row, because changefeeds publish them. These
+    /// follow, unless a [`StagedChange`] precedes.
     pub itemized: Vec<RelationId>,
 }
 

@@ -62,7 +62,14 @@ pub async fn visit_earlier_rows(
                     visit(target.id, EarlierRow::Reset)?;
                 }
             }
-            (_, LoggedAction::Definition(_) | LoggedAction::FilledColumns) | (None, _) => {}
+            (
+                _,
+                LoggedAction::Definition(_)
+                | LoggedAction::FilledColumns
+                | LoggedAction::StagedRows(..)
+                | LoggedAction::StagedChange(_),
+            )
+            | (None, _) => {}
             (Some(_), _) => visit(id, EarlierRow::Reset)?,
         }
     }

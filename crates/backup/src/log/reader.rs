@@ -6,7 +6,7 @@ use super::segment::SegmentReader;
 use super::times::{self, MAX_STEP_MICROS, time_text};
 use super::{LogArchive, Segment};
 use atoll_model::{Error, ErrorKind, Result, probes};
-use atoll_ports::change_log::{Author, LogEvent, SequencePositions, SpanKind, Stamp};
+use atoll_ports::change_log::{Author, LogEvent, LoggedAction, LoggedChange, SequencePositions, SpanKind, Stamp};
 use atoll_ports::join::join_all;
 use std::collections::VecDeque;
 
@@ -36,6 +36,7 @@ pub struct LogReader {
     /// The stamp of the transaction that is being read.
     current: Stamp,
     author: Option<Author>,
+    returns_staged_rows: bool,
     sequences: SequencePositions,
     segment: Option<SegmentReader>,
     prefetched: VecDeque<SegmentReader>,
@@ -53,11 +54,17 @@ impl LogReader {
             position: after,
             current: after,
             author: None,
+            returns_staged_rows: false,
             sequences,
             segment,
             prefetched,
             listed,
         }
+    }
+
+    /// Also returns [staged rows](LoggedAction::StagedRows). They are otherwise skipped, because they change nothing.
+    pub(crate) fn with_staged_rows(self) -> Self {
+        LogReader { returns_staged_rows: true, ..self }
     }
 
     /// Returns a stamp up to which all transactions have been returned, and after which none has been completed.
@@ -109,6 +116,11 @@ impl LogReader {
                 }
                 Some(LogEvent::Change(change)) if let Some(author) = Author::from_change(change) => {
                     self.author = Some(author);
+                    continue;
+                }
+                Some(LogEvent::Change(LoggedChange { action: LoggedAction::StagedRows(..), .. }))
+                    if !self.returns_staged_rows =>
+                {
                     continue;
                 }
                 Some(_) => {}

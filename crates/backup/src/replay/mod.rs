@@ -23,5 +23,8 @@ mod writer;
 pub use context::ReplayContext;
 pub use first_copy::open_first_copy;
 pub use follower::{Follower, Step};
+pub(crate) use net::{NetChanges, column_ids};
 pub use promotion::finish_replay;
+pub(crate) use removals::is_within;
 pub use rewind::rewind;
+pub(crate) use rows::append as append_changes;

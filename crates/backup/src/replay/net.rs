@@ -10,6 +10,7 @@ use crate::restore::spool::Spool;
 use atoll_model::{ColumnId, Result, Row, Table, Value, probes};
 use atoll_ports::change_log::LoggedRows;
 use atoll_ports::site::RowChange;
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::sync::Arc;
@@ -46,7 +47,7 @@ impl NetChange {
 }
 
 /// The reduced changes of a table. Its spools hold pairs of column IDs and row changes.
-pub(super) struct NetChanges {
+pub(crate) struct NetChanges {
     table: Arc<Table>,
     /// The partitions, each with its consecutive spools and the number of hash bits that its keys have in common.
     pending: Vec<(Vec<Spool>, u32)>,
@@ -55,7 +56,7 @@ pub(super) struct NetChanges {
 
 impl NetChanges {
     /// Reduces consecutive spools. The rows get the columns of `table`.
-    pub(super) fn new(table: Arc<Table>, spools: Vec<Spool>) -> Self {
+    pub(crate) fn new(table: Arc<Table>, spools: Vec<Spool>) -> Self {
         let limit = probes::threshold("standby: bytes of reduced changes", 1024, MAX_NET_BYTES);
         NetChanges { table, pending: vec![(spools, 0)], limit }
     }
@@ -70,6 +71,15 @@ impl NetChanges {
         let (changes, rest) = blocking(move || Ok((moved.reduce_next()?, moved))).await?;
         *self = rest;
         Ok(changes)
+    }
+
+    /// Returns some more of the rows that exist in the end. The order of all rows depends only on their keys, and not
+    /// on the memory limit. This does blocking I/O.
+    pub(crate) fn next_rows(&mut self) -> Result<Option<Vec<Row>>> {
+        let Some(changes) = self.reduce_next()? else { return Ok(None) };
+        let mut rows: Vec<Row> = changes.into_iter().filter(|own| own.exists).map(|own| own.row).collect();
+        rows.sort_by_cached_key(|row| Reverse(partition_path(Key(self.table.key_of(row)).hash_code())));
+        Ok(Some(rows))
     }
 
     fn reduce_next(&mut self) -> Result<Option<Vec<NetChange>>> {
@@ -125,7 +135,14 @@ impl NetChanges {
     }
 }
 
-pub(super) fn column_ids(table: &Table) -> Vec<ColumnId> {
+/// Concatenates the positions of a hash at all levels of partitioning. The greatest path is reduced first.
+fn partition_path(hash: u64) -> u128 {
+    let shifts = (0..u64::BITS).step_by(PARTITION_BITS as usize);
+    let positions = shifts.map(|shift| (hash >> shift) % (1_u64 << PARTITION_BITS));
+    positions.fold(0_u128, |path, position| (path << PARTITION_BITS) | u128::from(position))
+}
+
+pub(crate) fn column_ids(table: &Table) -> Vec<ColumnId> {
     table.columns.iter().map(|column| column.id).collect()
 }
 
@@ -197,6 +214,29 @@ mod tests {
             }
             assert_eq!(standby, primary);
         }
+        Ok(())
+    }
+
+    #[test]
+    fn order_of_rows_does_not_depend_on_the_memory_limit() -> Result<()> {
+        let ids = vec![ColumnId(1)];
+        let columns = vec![Column::new(ids[0], "k", SqlType::Int4)];
+        let table = Arc::new(Table { key: ids.clone(), ..Table::new(RelationId(1), "t".into(), columns) });
+        let mut orders: Vec<Vec<Row>> = vec![];
+        for limit in [1_000, 20_000, usize::MAX] {
+            let mut log = Spool::new(&SpoolFile::create(std::env::temp_dir())?);
+            let inserts: Vec<RowChange> = (0..1000).map(|key| RowChange::Insert(vec![Value::Int4(key)])).collect();
+            log.push(&(&ids, inserts))?;
+            let mut net = NetChanges { limit, ..NetChanges::new(table.clone(), vec![log]) };
+            let mut order = vec![];
+            while let Some(rows) = net.next_rows()? {
+                order.extend(rows);
+            }
+            assert_eq!(order.len(), 1000);
+            orders.push(order);
+        }
+        assert_eq!(orders[0], orders[2]);
+        assert_eq!(orders[1], orders[2]);
         Ok(())
     }
 }

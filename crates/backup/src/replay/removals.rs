@@ -46,7 +46,10 @@ impl<'a> SchemaBatch<'a> {
             LoggedAction::Gap(cause) => self.batch.lose(table, cause.to_string()),
             LoggedAction::Remove(removal) => Box::pin(self.remove(table, *removal)).await?,
             LoggedAction::Rekey(definition) => Box::pin(self.rekey(table, &definition)).await?,
-            LoggedAction::Definition(_) | LoggedAction::FilledColumns => {}
+            LoggedAction::Definition(_)
+            | LoggedAction::FilledColumns
+            | LoggedAction::StagedRows(..)
+            | LoggedAction::StagedChange(_) => {}
         }
         Ok(())
     }
@@ -216,7 +219,8 @@ impl<'a> SchemaBatch<'a> {
     }
 }
 
-fn is_within(bounds: &PartitionBounds, table: &Table, row: &Row) -> bool {
+/// Returns true if a row with the columns of `table` is within some bounds.
+pub(crate) fn is_within(bounds: &PartitionBounds, table: &Table, row: &Row) -> bool {
     let missing = |id: ColumnId| bounds.columns().find(|(own, _)| *own == id).map_or(&Value::Null, |(_, value)| value);
     bounds.contains(|id| table.position(id).map_or_else(|| missing(id), |position| &row[position]))
 }

@@ -128,7 +128,11 @@ async fn read_missed(
 async fn add_change(batch: &mut Batch, base: &Catalog, LoggedChange { table, action }: LoggedChange) -> Result<()> {
     let (table, event) = match action {
         LoggedAction::Rows(rows) if base.tables().contains_key(&table) => return batch.add_rows(table, rows).await,
-        LoggedAction::Rows(_) | LoggedAction::Definition(_) | LoggedAction::FilledColumns => return Ok(()),
+        LoggedAction::Rows(_)
+        | LoggedAction::Definition(_)
+        | LoggedAction::FilledColumns
+        | LoggedAction::StagedRows(..)
+        | LoggedAction::StagedChange(_) => return Ok(()),
         LoggedAction::Truncate => (table, "truncated or refreshed"),
         LoggedAction::Rewrite | LoggedAction::Rekey(_) => (table, "rewritten"),
         LoggedAction::Gap(_) => (table, "made unlogged changes to"),

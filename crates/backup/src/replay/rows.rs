@@ -81,7 +81,7 @@ pub(super) async fn flushed(mut spool: Spool, threshold: usize) -> Result<Spool>
 }
 
 /// Appends changes that have the columns of `table` to a spool.
-pub(super) async fn append(mut spool: Spool, table: &Table, changes: Vec<RowChange>) -> Result<Spool> {
+pub(crate) async fn append(mut spool: Spool, table: &Table, changes: Vec<RowChange>) -> Result<Spool> {
     if !changes.is_empty() {
         spool.push(&(column_ids(table), changes))?;
     }

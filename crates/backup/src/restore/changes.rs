@@ -75,7 +75,10 @@ impl LogSpool {
             }
             LoggedAction::Gap(cause) => self.changes(table).gap = Some(cause.to_string()),
             LoggedAction::Rekey(definition) => self.rekey(table, &definition)?,
-            LoggedAction::Definition(_) | LoggedAction::FilledColumns => {}
+            LoggedAction::Definition(_)
+            | LoggedAction::FilledColumns
+            | LoggedAction::StagedRows(..)
+            | LoggedAction::StagedChange(_) => {}
             LoggedAction::Remove(removal) => {
                 let target = removal.target;
                 self.history.removals.push((table, *removal));

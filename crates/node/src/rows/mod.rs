@@ -133,6 +133,24 @@ pub(crate) async fn read_run(
     read_run_in(branch, replica, &range, limit).await
 }
 
+/// Reads the next rows of a pass that runs beside writers. Also returns the part of the range that remains.
+///
+/// That part ends at the greatest current key, because the pass might never catch up with the writers that append rows.
+pub(crate) async fn read_chunk(
+    branch: &dyn Branch,
+    replica: &Replica,
+    mut range: KeyRange,
+    limit: usize,
+) -> Result<(Vec<Row>, Option<KeyRange>)> {
+    let run = read_run_in(branch, replica, &range, limit).await?;
+    let Some(last) = run.rows.last().filter(|_| !run.reaches_end) else { return Ok((run.rows, None)) };
+    range.lower = Bound::Excluded(replica.table.key_of(last));
+    if matches!(range.upper, Bound::Unbounded) {
+        range.upper = last_key(branch, replica).await?.map_or(Bound::Unbounded, Bound::Included);
+    }
+    Ok((run.rows, Some(range)))
+}
+
 /// Returns the greatest key of a replica.
 pub(crate) async fn last_key(branch: &dyn Branch, replica: &Replica) -> Result<Option<Key>> {
     let request = ScanRequest { reverse: true, limit: Some(1), ..whole_rows(replica, &KeyRange::ALL) };

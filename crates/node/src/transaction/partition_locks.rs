@@ -5,7 +5,7 @@
 //! While it waits for a long writer, it has only closed a *marker*, at which other writers do not wait.
 //!
 //! A writer waits at a gate while it shares the table lock, so it deadlocks with an owner that goes on to lock the
-//! table exclusively. DETACH and DROP need that lock, and therefore cannot scan a partition behind its gate.
+//! table exclusively. DETACH and DROP need that lock, and therefore use no gate.
 //!
 //! A guest declines at a closed gate, and its caller takes over the gates that it has passed. Until then the caller
 //! holds the table's *call gate*, which TRUNCATE closes while it looks for writers.

@@ -23,22 +23,31 @@ impl Locker<'_> {
 
     /// See [`atoll_ports::cluster::SchemaChanges::can_delegate`].
     pub(super) fn can_delegate(&self, footprint: &Footprint) -> bool {
-        let has_snapshot = self.options.isolation != Isolation::ReadCommitted
-            && (self.branches.snapshot_state.current().is_some() || !self.branches.branch_set.is_empty());
         let conflicts = |id: RelationId, is_exclusive: bool| {
             self.lock_set.mode(id).is_some_and(|held| is_exclusive || held == TableLock::Exclusive)
         };
-        let locks_rows = |table: RelationId| {
-            let has_gate = self.lock_set.accesses.lock().gates.keys().any(|access| access.relation() == table);
-            has_gate || conflicts(table, true)
-        };
+        let locks_rows = |table: RelationId| self.has_gate(table) || conflicts(table, true);
         let is_blocked = |(lock, is_exclusive): (&DdlLock, &bool)| {
             conflicts(ddl_lock_id(lock), *is_exclusive)
                 || matches!(lock, DdlLock::Object(id) if *is_exclusive && locks_rows(*id))
         };
-        !(has_snapshot
+        !(self.has_lasting_snapshot()
             || self.branches.catalog.holds_catalog_lock()
             || conflicts(DDL_LOCK, footprint.scope != DdlScope::Objects)
             || footprint.locks.iter().any(is_blocked))
+    }
+
+    /// See [`atoll_ports::cluster::SchemaChanges::can_stage`].
+    pub(super) fn can_stage(&self, table: RelationId) -> bool {
+        !(self.has_lasting_snapshot() || self.has_gate(table) || self.lock_set.holds(table, TableLock::Exclusive))
+    }
+
+    fn has_lasting_snapshot(&self) -> bool {
+        self.options.isolation != Isolation::ReadCommitted
+            && (self.branches.snapshot_state.current().is_some() || !self.branches.branch_set.is_empty())
+    }
+
+    fn has_gate(&self, table: RelationId) -> bool {
+        self.lock_set.accesses.lock().gates.keys().any(|access| access.relation() == table)
     }
 }

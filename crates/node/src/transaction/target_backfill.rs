@@ -20,7 +20,6 @@ use atoll_ports::scheduler;
 use atoll_ports::site::{KeyRange, LockMode, LockWait, Replica, RowChange};
 use futures::TryStreamExt as _;
 use std::borrow::Cow;
-use std::ops::Bound;
 use std::sync::Arc;
 
 /// Number of rows read at a time while the table is locked.
@@ -44,25 +43,21 @@ impl TargetFiller<'_> {
         &self,
         table: &Arc<Table>,
         position: usize,
-        mut range: KeyRange,
+        range: KeyRange,
         wait: LockWait,
     ) -> Result<CopiedRows> {
         let (source, branch) = self.branches.open_backfill_source(table, position).await?;
         branch.begin_statement();
-        let avoid_damage = |error: Error| self.branches.avoid_damage(source.site, error);
         let limit = probes::threshold("rekey: rows of a chunk", 2, REKEY_CHUNK_ROWS);
-        let run = rows::read_run_in(&*branch, &source, &range, limit).await.map_err(avoid_damage)?;
-        let keys: Vec<Key> = run.rows.iter().map(|row| table.key_of(row)).collect();
-        let Some(last) = keys.last().cloned() else { return Ok(CopiedRows::default()) };
-        if !run.reaches_end && matches!(range.upper, Bound::Unbounded) {
-            // Writers copy the rows that they append from now on. The copy might never catch up with them.
-            let greatest = rows::last_key(&*branch, &source).await.map_err(avoid_damage)?;
-            range.upper = greatest.map_or(Bound::Unbounded, Bound::Included);
+        let chunk = rows::read_chunk(&*branch, &source, range, limit).await;
+        let (found, rest) = chunk.map_err(|error| self.branches.avoid_damage(source.site, error))?;
+        if found.is_empty() {
+            return Ok(CopiedRows::default());
         }
-        range.lower = Bound::Excluded(last);
+        let keys: Vec<Key> = found.iter().map(|row| table.key_of(row)).collect();
         let count = keys.len() as u64;
         let skipped = self.copy_to_targets(table, position, keys, wait).await?;
-        Ok(CopiedRows { count, skipped, rest: (!run.reaches_end).then_some(range) })
+        Ok(CopiedRows { count, skipped, rest })
     }
 
     /// Locks rows of a source fragment and copies them to their target fragments. Returns the keys that were skipped

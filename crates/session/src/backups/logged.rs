@@ -232,7 +232,11 @@ impl LoggedTransaction {
     fn add(&mut self, LoggedChange { table, action }: LoggedChange, space: &dyn SpillSpace) -> Result<()> {
         match action {
             LoggedAction::Rows(rows) if !rows.is_copy => self.rows.push((table, rows), space)?,
-            LoggedAction::Rows(_) | LoggedAction::Definition(_) | LoggedAction::FilledColumns => {}
+            LoggedAction::Rows(_)
+            | LoggedAction::Definition(_)
+            | LoggedAction::FilledColumns
+            | LoggedAction::StagedRows(..)
+            | LoggedAction::StagedChange(_) => {}
             LoggedAction::Rewrite | LoggedAction::Rekey(_) => self.rewritten.extend([table]),
             LoggedAction::Remove(removal) => self.emptied.extend(removal.target.into_iter().chain([table])),
             LoggedAction::Truncate | LoggedAction::Gap(_) => self.emptied.extend([table]),

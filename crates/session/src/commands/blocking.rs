@@ -26,21 +26,11 @@ pub(super) fn scanned_by(catalog: &Catalog, step: &DdlStep) -> Option<RelationNa
         }
         _ => {}
     }
-    // A changefeed publishes each row that leaves or joins its table.
-    let is_in_changefeed = |name: &RelationName| {
-        let table = catalog.names().secured_relation(name);
-        table.is_some_and(|id| catalog.logging().has_changefeed(id))
-    };
     match step.command()? {
         CatalogCommand::AlterTable { table, change: TableChange::CopyIndex { .. } } => Some(table.clone()),
         CatalogCommand::AlterTable { table, change: TableChange::SetType(new) } => {
             catalog.table(table)?.widening_needs_scan(&new.name, &new.ty).then(|| table.clone())
         }
-        CatalogCommand::DropFragment { name } => is_in_changefeed(name).then(|| name.clone()),
-        CatalogCommand::Truncate { tables, .. } => {
-            tables.iter().find(|name| catalog.fragment(*name).is_some() && is_in_changefeed(name)).cloned()
-        }
-        CatalogCommand::Transfer(transfer) => is_in_changefeed(&transfer.source).then(|| transfer.source.clone()),
         CatalogCommand::CreateIndex { table, index } if !index.concurrently => {
             let keys = index.declared().keys;
             let has_entries = keys.iter().any(|key| !matches!(key.encoding, KeyEncoding::Omitted | KeyEncoding::Graph));
@@ -55,6 +45,20 @@ pub(super) fn scanned_by(catalog: &Catalog, step: &DdlStep) -> Option<RelationNa
         }
         _ => None,
     }
+}
+
+/// Returns the partitions whose rows a step removes from a table in a changefeed, which publishes each of them.
+pub(super) fn published_by(catalog: &Catalog, step: &DdlStep) -> Vec<RelationName> {
+    let names = match step.command() {
+        Some(CatalogCommand::DropFragment { name }) => std::slice::from_ref(name),
+        Some(CatalogCommand::Truncate { tables, .. }) => tables.as_slice(),
+        Some(CatalogCommand::Transfer(transfer)) => std::slice::from_ref(&transfer.source),
+        _ => return vec![],
+    };
+    let is_published = |name: &&RelationName| {
+        catalog.fragment(*name).is_some_and(|(table, _)| catalog.logging().has_changefeed(table.id))
+    };
+    names.iter().filter(is_published).cloned().collect()
 }
 
 /// Returns the integer column that a step widens in place, with its table.
@@ -91,11 +95,23 @@ async fn has_many_limits(cx: &StatementContext, table: RelationId, name: &str) -
     data_steps::finds_row(cx, &query, None).await
 }
 
-/// Like [`check`], for the steps of a statement that begins with `catalog`.
-pub(super) async fn check_steps(cx: &StatementContext, catalog: &Catalog, steps: &[&DdlStep]) -> Result<()> {
-    let mut scanned = vec![];
+/// Like [`check`], for the steps of a statement that begins with `catalog`. It first logs the rows of the `staged`
+/// partitions, while their writers continue.
+pub(super) async fn check_steps(
+    cx: &StatementContext,
+    catalog: &Catalog,
+    steps: &[&DdlStep],
+    staged: &[RelationName],
+) -> Result<()> {
+    let mut scanned: Vec<RelationName> = vec![];
+    if !staged.is_empty() {
+        // The tables that the transaction has altered stay locked meanwhile.
+        let locked = cx.txn.tables_locked_by_ddl();
+        scanned.extend(locked.iter().filter_map(|id| catalog.tables().get(id)).map(|table| table.name.clone()));
+    }
     for step in steps {
         scanned.extend(scanned_by(catalog, step));
+        scanned.extend(published_by(catalog, step).into_iter().filter(|name| !staged.contains(name)));
         let Some((table, column)) = widened_by(catalog, step) else { continue };
         // Without such an index, the step counts as a scan, or its preparation has counted the rows.
         let can_seek = table.index_starting_with(column.id).is_some();

@@ -33,6 +33,7 @@ mod phase;
 mod read_progress;
 mod reindex;
 pub(crate) mod row_versions;
+mod staging;
 mod steps;
 pub(crate) mod subscription;
 mod template;

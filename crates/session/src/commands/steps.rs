@@ -5,7 +5,7 @@
 
 use super::{
     blocking, computed, data_steps, deferred, derived_index, event_triggers, extension_members, index_progress,
-    large_objects, locks, object_ids, ownership, reindex, row_versions, unreplicated,
+    large_objects, locks, object_ids, ownership, reindex, row_versions, staging, unreplicated,
 };
 use crate::ddl::services::publication;
 use crate::ddl::{self, Binder, BoundDdl, DdlStep};
@@ -84,7 +84,9 @@ pub(super) async fn execute(cx: &StatementContext, bound: BoundDdl) -> Result<()
     let blocking_steps =
         steps.iter().enumerate().skip(on_empty_table).filter(|(position, _)| !enforced.contains(position));
     let blocking_steps: Vec<&DdlStep> = blocking_steps.map(|(_, step)| step).collect();
-    Box::pin(blocking::check_steps(cx, &initial_catalog, &blocking_steps)).await?;
+    let staged = Box::pin(staging::choose_partitions(cx, &initial_catalog, &steps)).await;
+    Box::pin(blocking::check_steps(cx, &initial_catalog, &blocking_steps, &staged)).await?;
+    Box::pin(staging::stage_partitions(cx, &initial_catalog, &staged)).await?;
     for position in &enforced {
         Box::pin(data_steps::check_enforced(cx, &steps[*position])).await?;
     }

@@ -32,7 +32,7 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time after which a site counts as unsettled.
 const ORPHANS_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Timeout for the transactions that began to write before the log was turned on.
+/// Timeout for the transactions that began to write before the log was turned on, and for a [`settled_stamp`].
 const WRITERS_TIMEOUT: Duration = Duration::from_secs(30);
 const WRITERS_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -113,6 +113,26 @@ async fn await_long_commits(node: &NodeContext) -> Result<()> {
         }
     }
     Ok(())
+}
+
+/// Returns a new stamp, once the commits up to it have taken effect at `sites`. No commit waits for this.
+///
+/// # Errors
+/// `LockTimeout` or `SiteUnavailable` if one of them does not end.
+pub(crate) async fn settled_stamp(node: &NodeContext, sites: &[SiteId]) -> Result<Stamp> {
+    let stamp = node.commits.stamp().await?;
+    let deadline = Instant::now() + WRITERS_TIMEOUT;
+    loop {
+        let obstacle = match drain(node).await {
+            Ok(mut unsettled) => sites.iter().find_map(|site| unsettled.remove(site)),
+            Err(error) => Some(error),
+        };
+        let Some(error) = obstacle else { return Ok(stamp) };
+        if !matches!(error.kind(), ErrorKind::LockTimeout | ErrorKind::SiteUnavailable) || Instant::now() >= deadline {
+            return Err(error);
+        }
+        sleep(WRITERS_POLL_INTERVAL).await;
+    }
 }
 
 /// Returns true if a transaction on this node may commit changes that are not captured in `log`.

@@ -27,7 +27,9 @@ mod service;
 mod ticket;
 mod unread;
 
-pub(crate) use barrier::{await_writers, drain_local, has_uncaptured_writers, pause_at_stamp, pause_commits};
+pub(crate) use barrier::{
+    await_writers, drain_local, has_uncaptured_writers, pause_at_stamp, pause_commits, settled_stamp,
+};
 pub(crate) use service::{ChangeLog, Consumer, MAX_CATALOG_BYTES, Progress};
 pub(crate) use ticket::CommitTicket;
 pub(crate) use unread::{await_archived, has_unread_changes};

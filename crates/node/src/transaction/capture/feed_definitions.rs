@@ -47,7 +47,11 @@ fn has_same_events(old: &Table, new: &Table) -> bool {
 }
 
 fn definition(table: &Table) -> Result<LoggedChange> {
+    Ok(LoggedChange { table: table.id, action: LoggedAction::Definition(encode_outline(table)?) })
+}
+
+/// Returns the JSON of a table without its fragments.
+pub(super) fn encode_outline(table: &Table) -> Result<String> {
     let outline = Table { fragments: Default::default(), ..table.clone() };
-    let json = outline.to_json().map_err(|error| Error::internal(format!("could not encode a table: {error}")))?;
-    Ok(LoggedChange { table: table.id, action: LoggedAction::Definition(json) })
+    outline.to_json().map_err(|error| Error::internal(format!("could not encode a table: {error}")))
 }

@@ -14,6 +14,7 @@ mod feed_definitions;
 mod order;
 mod partitions;
 mod schema;
+mod staging;
 
 pub(super) use audience::Audience;
 pub(super) use partitions::StoredRows;
@@ -27,8 +28,8 @@ use crate::shared::change_log::records::SchemaEffects;
 use crate::shared::change_log::{CommitTicket, await_archived};
 use crate::shared::context::NodeContext;
 use atoll_model::{
-    Catalog, CatalogCommand, Error, ErrorKind, ObjectCommand, RekeyStep, RelationId, Result, ShadowStep, SiteId, Table,
-    TableChange, costly_invariant, probes,
+    Catalog, CatalogCommand, Error, ErrorKind, FragmentId, ObjectCommand, RekeyStep, RelationId, Result, ShadowStep,
+    SiteId, Stamp, Table, TableChange, costly_invariant, probes,
 };
 use atoll_ports::change_log::{Author, LoggedAction, LoggedChange};
 use atoll_ports::cluster::Release;
@@ -54,6 +55,8 @@ pub(super) struct CaptureState {
     staging: Vec<(RelationId, RelationId)>,
     /// See [`Publishing::set_copy_targets`](atoll_ports::cluster::Publishing::set_copy_targets).
     pub(super) copy_targets: Vec<RelationId>,
+    /// See [`SchemaChanges::use_staged_rows`](atoll_ports::cluster::SchemaChanges::use_staged_rows).
+    pub(super) staged: BTreeMap<FragmentId, Stamp>,
     pub(super) omissions: Omissions,
     /// The tables of changefeeds that have been rewritten, and not written since.
     rewritten: Vec<RelationId>,

@@ -1,7 +1,8 @@
 //! Records the commands that remove the rows of a partition or pass them to another table.
 //!
 //! The archive gets one record, which names the bounds. Replication slots get what PostgreSQL sends, which is only a
-//! truncation. The events of a changefeed are rows, so those of its tables are read and logged too.
+//! truncation. The events of a changefeed are rows, so those of its tables are read and logged too, unless they have
+//! been [staged](super::staging).
 //!
 //! Invariant: the record precedes these rows, so that they change nothing in a restore.
 //! Test: `random_scenarios_keep_all_guarantees`.
@@ -69,7 +70,11 @@ impl Capture<'_> {
                 target: target.map(|target| target.id),
                 itemized: itemized.map(|own| own.id).collect(),
             };
-            self.state.lock().add_schema_change(table.id, LoggedAction::Remove(Box::new(removal)));
+            let mut state = self.state.lock();
+            if partition.is_some() && state.add_staged_change(table, partition)? {
+                logs_deletes = false;
+            }
+            state.add_schema_change(table.id, LoggedAction::Remove(Box::new(removal)));
         } else if matches!(command, CatalogCommand::Truncate { .. }) {
             // Release 0.5.0 knows no such record.
             logs_deletes = true;

@@ -1,10 +1,14 @@
 //! Implements [`SchemaChanges`]: transactional DDL.
 
+use crate::shared::change_log::settled_stamp;
 use crate::shared::serving::maintenance_options;
 use crate::transaction::schema::{self, index_uniqueness, spread};
 use crate::transaction::{Txn, id_order, outcomes};
 use atoll_macros::dyn_async;
-use atoll_model::{Catalog, CatalogCommand, ColumnMask, Footprint, IndexId, RelationId, Result, Table, TableChange};
+use atoll_model::{
+    Catalog, CatalogCommand, ColumnMask, Footprint, FragmentId, IndexId, RelationId, Result, SiteId, Stamp, Table,
+    TableChange,
+};
 use atoll_ports::cluster::{
     Attaching, CatalogAccess as _, CopiedRows, FragmentRef, ReadPlacement as _, SchemaChanges, TableLock,
     TableLocks as _,
@@ -137,6 +141,31 @@ impl SchemaChanges for Txn {
         let txn = Txn::begin(&self.node, BranchOptions { isolation, read_only: true, ..maintenance_options() });
         let Some(table) = txn.catalog().tables().get(&table).cloned() else { return Ok(()) };
         txn.target_fill().verify_targets(&table).await
+    }
+
+    fn can_stage(&self, table: RelationId) -> bool {
+        self.locker().can_stage(table)
+    }
+
+    async fn begin_staging(&self, table: &Table) -> Result<Stamp> {
+        let mut sites: Vec<SiteId> = vec![];
+        table.fragments.iter().for_each(|fragment| sites.extend(fragment.replicas.iter().copied()));
+        settled_stamp(&self.node, &sites).await
+    }
+
+    async fn stage_rows(
+        &self,
+        table: &Arc<Table>,
+        position: usize,
+        range: KeyRange,
+        since: Stamp,
+    ) -> Result<CopiedRows> {
+        self.lock_table(table, TableLock::Write).await?;
+        self.capture().stage_rows(table, position, range, since).await
+    }
+
+    fn use_staged_rows(&self, fragments: &[FragmentId], since: Stamp) {
+        self.capture_state.lock().staged.extend(fragments.iter().map(|id| (*id, since)));
     }
 
     async fn has_row_outside(&self, table: &Arc<Table>, bounds: &atoll_model::PartitionBounds) -> Result<bool> {

@@ -4,10 +4,10 @@ use crate::cluster::TableLock;
 use crate::replica::Replica;
 use crate::site::{IndexStep, IndexStepResult, KeyRange, LockWait};
 use atoll_macros::dyn_async;
-use atoll_model::{Catalog, CatalogCommand, Footprint, IndexId, RelationId, Result, Table, Value};
+use atoll_model::{Catalog, CatalogCommand, Footprint, FragmentId, IndexId, RelationId, Result, Stamp, Table, Value};
 use std::sync::Arc;
 
-/// The outcome of [`SchemaChanges::copy_to_targets`].
+/// The outcome of [`SchemaChanges::copy_to_targets`] or [`SchemaChanges::stage_rows`].
 #[derive(Default)]
 pub struct CopiedRows {
     /// The number of rows that were read.
@@ -126,6 +126,33 @@ pub trait SchemaChanges: Send + Sync {
     /// # Errors
     /// `DataCorrupted` if they do not, and those of a scan.
     async fn verify_targets(&self, table: RelationId) -> Result<()>;
+
+    /// Returns true if other transactions can [stage](crate::change_log::StagedChange) the rows of a table while this
+    /// one waits for them. It must not block the table's writers, and have no snapshot that outlasts its statement.
+    fn can_stage(&self, table: RelationId) -> bool;
+
+    /// Returns a stamp such that later statements see all commits to a table up to it.
+    ///
+    /// # Errors
+    /// `LockTimeout` or `SiteUnavailable` if such a commit does not end.
+    async fn begin_staging(&self, table: &Table) -> Result<Stamp>;
+
+    /// Locks the table for writing, and logs the first rows in a range of the fragment at `position`. The statement
+    /// must have begun after [`begin_staging`](Self::begin_staging) returned `since`. It locks no rows.
+    ///
+    /// # Errors
+    /// As `lock_table`, and those of a scan.
+    async fn stage_rows(
+        &self,
+        table: &Arc<Table>,
+        position: usize,
+        range: KeyRange,
+        since: Stamp,
+    ) -> Result<CopiedRows>;
+
+    /// Declares that committed transactions have staged all rows of these fragments. The command that removes or rekeys
+    /// them then refers changefeeds to those rows.
+    fn use_staged_rows(&self, fragments: &[FragmentId], since: Stamp);
 
     /// Returns true if a row is outside the bounds of a partition. The transaction must have locked the table
     /// exclusively, and [see all its rows](Self::check_sees_all_rows).

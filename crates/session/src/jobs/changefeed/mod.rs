@@ -111,7 +111,10 @@ impl Worker {
             let archived = status.map(|status| status.archived).filter(|end| end.log == log).ok_or_else(replaced)?;
             let mut reader = match self.reader.take().filter(|reader| *reader.position() == old.position) {
                 Some(reader) => reader,
-                None => FeedReader::new(feed.id, engine.repository(&repository).await?, old.position.clone()),
+                None => {
+                    let store = engine.repository(&repository).await?;
+                    FeedReader::new(feed.id, store, engine.read_engine.spill_dir(), old.position.clone())
+                }
             };
             let events = reader.next_batch(archived.stamp).await?;
             (self.reader.insert(reader).position().clone(), events)

@@ -69,6 +69,18 @@ fn assert_events_rebuild_table(client: &mut Client) {
     assert_eq!(rebuilt, stored);
 }
 
+/// Runs `sql` until it waits for the open transaction of `writer`, which then runs `script`.
+fn run_behind_writer(server: &dyn Server, sql: &str, writer: &mut Client, script: &str) {
+    let writer_id = rows(writer, "SELECT pg_backend_pid()").remove(0);
+    let is_awaited = format!("SELECT count(*) FROM pg_stat_activity WHERE {writer_id} = ANY (pg_blocking_pids(pid))");
+    let mut owner = connect_online(server);
+    thread::scope(|scope| {
+        scope.spawn(|| run(&mut owner, sql));
+        await_query_result(&mut connect(server), &is_awaited, &["1"]);
+        run_all(writer, script);
+    });
+}
+
 #[test]
 fn changes_of_shipped_calls_are_published_in_order() {
     let cluster = Cluster::start(3);
@@ -235,6 +247,61 @@ fn writers_continue_while_a_partition_is_truncated_before_its_drop() {
     assert_events_rebuild_table(&mut client);
     let events = rows(&mut client, "SELECT op || (key->>'k') FROM changes ORDER BY event_id");
     assert_eq!(events, ["c10", "c1", "d10", "c11", "d11"]);
+}
+
+#[test]
+fn removed_partition_publishes_the_changes_that_follow_its_staged_rows() {
+    let cluster = Cluster::start(3);
+    let (_repository, mut client) = start_log(&cluster);
+    let mut writer = connect(cluster.node(2));
+    for statement in ["ALTER TABLE t DETACH PARTITION p", "DROP TABLE p"] {
+        run_all(
+            &mut client,
+            "CREATE TABLE t (k int PRIMARY KEY, v int) PARTITION BY RANGE (k); CREATE TABLE rest PARTITION OF t DEFAULT;
+             CREATE TABLE p PARTITION OF t FOR VALUES FROM (10) TO (20); CREATE CHANGEFEED f FOR t INTO changes;
+             INSERT INTO t VALUES (1, 0), (10, 0), (11, 0), (12, 0), (13, 0)",
+        );
+        // The statement stages the committed rows, and then waits for the table's lock.
+        run_all(&mut writer, "BEGIN; UPDATE t SET v = 1 WHERE k = 10");
+        let script = "DELETE FROM t WHERE k = 11; INSERT INTO t VALUES (14, 1); UPDATE t SET k = 2 WHERE k = 12;
+             UPDATE t SET k = 15 WHERE k = 1; COMMIT";
+        run_behind_writer(cluster.node(2), statement, &mut writer, script);
+        run(&mut writer, "INSERT INTO t VALUES (10, 2)");
+        assert_events_rebuild_table(&mut client);
+        let deleted = "SELECT before->>'k', before->>'v' FROM changes WHERE op = 'd' ORDER BY (before->>'k')::int";
+        assert_eq!(rows(&mut client, deleted), ["1,0", "10,1", "11,0", "12,0", "13,0", "14,1", "15,0"], "{statement}");
+        run_all(&mut client, "DROP CHANGEFEED f; DROP TOPIC changes; DROP TABLE t; DROP TABLE IF EXISTS p");
+    }
+}
+
+#[test]
+fn partitions_that_leave_together_publish_each_staged_row_once() {
+    let atoll = Atoll::start();
+    let (_repository, mut client) = start_log(&atoll);
+    run_all(
+        &mut client,
+        "CREATE TABLE t (k int PRIMARY KEY) PARTITION BY RANGE (k); CREATE TABLE rest PARTITION OF t DEFAULT;
+         CREATE TABLE a PARTITION OF t FOR VALUES FROM (0) TO (10);
+         CREATE TABLE b PARTITION OF t FOR VALUES FROM (10) TO (30) PARTITION BY RANGE (k);
+         CREATE TABLE b1 PARTITION OF b FOR VALUES FROM (10) TO (20);
+         CREATE TABLE b2 PARTITION OF b FOR VALUES FROM (20) TO (30);
+         CREATE TABLE z PARTITION OF t FOR VALUES FROM (90) TO (99); BACKUP TO vault;
+         CREATE CHANGEFEED f FOR t INTO changes; INSERT INTO t VALUES (1), (11), (21), (50), (90)",
+    );
+    let mut owner = connect_online(&atoll);
+    run_all(
+        &mut owner,
+        "BEGIN; DROP TABLE a; ROLLBACK; BEGIN; UPDATE t SET k = 2 WHERE k = 1; TRUNCATE a; COMMIT;
+         INSERT INTO t VALUES (3); DROP TABLE a, b1, b, rest; INSERT INTO t VALUES (91)",
+    );
+    assert_events_rebuild_table(&mut client);
+    assert_eq!(rows(&mut client, "SELECT count(*) FROM changes WHERE op = 'd'"), ["6"]);
+    run(&mut client, "RESTORE TABLE t AS restored FROM vault AS OF 'latest'");
+    assert_eq!(rows(&mut client, "SELECT k FROM restored ORDER BY k"), ["90", "91"]);
+
+    // Nothing can be staged for a transaction that already blocks the table.
+    run_all(&mut owner, "BEGIN; LOCK t");
+    assert_eq!(expect_sql_error(&mut owner, "DROP TABLE z").0, "55000");
 }
 
 #[test]
