@@ -530,6 +530,7 @@ impl Capture<'_> {
         if let CatalogCommand::AlterTable { table, change: TableChange::Rekey(step) } = command {
             let sealed = previous.table(table).filter(|_| matches!(step, RekeyStep::Seal));
             if let Some(table) = sealed.filter(|table| previous.logging().is_logged(table)) {
+                state.add_staged_change(table, None)?;
                 state.add_schema_change(table.id, LoggedAction::Rekey(encode_table(table)?));
             }
             return Ok(());

@@ -18,8 +18,8 @@ use atoll_model::{
 };
 use atoll_query::row::{ShadowCheck, ShadowRules, ShadowSource, ShadowValue};
 use atoll_query::user_types::ColumnType;
+use atoll_sql::syntax::parse_expression;
 use atoll_sql::syntax::tree::{Dml, Expr, ExprKind, Literal};
-use atoll_sql::syntax::{build, parse_expression};
 use std::ops::Range;
 
 /// The number of steps of a rewrite: its beginning, the copy and its end.
@@ -266,10 +266,6 @@ impl Planner<'_> {
 
     /// Plans the copy to `result`, which is the table after the statement, and the indexes that it needs.
     fn rekey(&mut self, result: &Table, catalogs: &[Catalog]) -> Option<RekeyPlan> {
-        // A changefeed publishes some later changes before the copied rows. Its readers still have the old keys then.
-        if self.catalog.logging().has_changefeed(self.table.id) && !self.keeps_event_keys(result) {
-            return None;
-        }
         let ColumnPlan { shadows, rules, .. } = &mut self.planned.plan;
         for ((column, id), rule) in shadows.columns.iter().zip(&self.converted).zip(&mut rules.values) {
             rule.not_null |= visible_column(result, &column.name).filter(|own| own.id == *id)?.not_null;
@@ -286,24 +282,6 @@ impl Planner<'_> {
             }
         }
         plan.with_indexes(self.table, result, &self.converted)
-    }
-
-    /// Returns true if each row has the same key in the events of a changefeed before and after the statement.
-    fn keeps_event_keys(&self, result: &Table) -> bool {
-        let names = event_key(self.table);
-        names == event_key(result)
-            && names.iter().all(|name| self.is_unchanged(result, name) || self.keeps_integers(result, name))
-    }
-
-    /// Returns true if the statement only casts a column from one integer type to another.
-    fn keeps_integers(&self, result: &Table, name: &str) -> bool {
-        let is_integer = |table: &Table| {
-            visible_column(table, name).is_some_and(|own| own.declared.is_none() && own.ty.integer_limits().is_some())
-        };
-        let ColumnPlan { shadows, rules, .. } = &self.planned.plan;
-        let mut conversions = shadows.columns.iter().zip(&rules.values);
-        let source = conversions.find(|(column, _)| column.name == name).map(|(_, rule)| &rule.source);
-        is_integer(self.table) && is_integer(result) && source == Some(&ShadowSource::Written(build::column(name)))
     }
 
     /// Returns true if replacing a column would change the storage keys or the fragments of rows, in any table.
@@ -433,11 +411,6 @@ impl Planner<'_> {
         inputs.sort_unstable();
         inputs.dedup();
     }
-}
-
-/// Returns the columns that identify a row in the events of a changefeed.
-fn event_key(table: &Table) -> Vec<&str> {
-    if table.has_hidden_key() { vec![] } else { table.column_names(&table.key) }
 }
 
 /// Returns false if an expression certainly does not read a column. The table's name can stand for the whole row.

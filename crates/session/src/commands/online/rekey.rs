@@ -7,7 +7,7 @@
 
 use super::cleanup;
 use super::column_fill::ColumnWork;
-use crate::commands::{index_progress, locks, phase, read_progress, reindex};
+use crate::commands::{index_progress, locks, phase, read_progress, reindex, staging};
 use crate::ddl::{self, DdlStep};
 use crate::statement::StatementContext;
 use atoll_model::{CatalogCommand, Error, ErrorKind, RekeyStep, RelationId, Result, Table, TableChange, probes};
@@ -25,27 +25,31 @@ const MAX_ATTEMPTS: usize = 4;
 /// statement can no longer use any.
 pub(super) type FirstStep<'a> = dyn Fn(&StatementContext) -> Result<Option<RekeyStep>> + Sync + 'a;
 
-/// Creates and fills the targets, in side transactions. `fill` has the statement's shadow columns.
+/// Creates and fills the targets, in side transactions. `fill` has the statement's shadow columns. Returns true if
+/// it has also [staged](staging) the rows for a changefeed.
 pub(super) async fn copy(
     cx: &StatementContext,
     id: RelationId,
     first_step: &FirstStep<'_>,
     fill: Option<&ColumnWork>,
-) -> Result<()> {
+) -> Result<bool> {
     for _ in 0..MAX_ATTEMPTS {
         let side = |cx: StatementContext| async move { begin(&cx, id, first_step).await };
-        let Some(table) = phase::run(cx, side).await? else { return Ok(()) };
+        let Some(table) = phase::run(cx, side).await? else { return Ok(false) };
         let Some(target) = table.rekey().map(|rekey| rekey.target.id) else { continue };
         delay_point("rekey: after the targets are created").await;
         let targets = Targets { table: id, target };
         if targets.fill(cx, &table).await.map_err(|error| describe_existing_rows(&table, error))? {
             delay_point("rekey: before the verification").await;
             verify(cx, &table).await?;
+            let has_changefeed = cx.txn.latest_catalog().logging().has_changefeed(id);
+            let is_staged =
+                has_changefeed && Box::pin(staging::stage(cx, &table, (0..table.fragments.len()).collect())).await?;
             if let Some(fill) = fill {
                 fill.catch_up(cx, id).await?;
             }
             if cx.view.session.committed_catalog().tables().get(&id).is_some_and(|own| targets.exist_in(own)) {
-                return Ok(());
+                return Ok(is_staged);
             }
         }
         probes::rare("rekey: another change has abandoned the targets");

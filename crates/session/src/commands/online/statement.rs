@@ -17,6 +17,7 @@ use atoll_query::schema::Definitions;
 use atoll_sql::syntax::tree::{ColumnAction, Statement, TableAction};
 use futures::future::BoxFuture;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 /// The tasks of a statement, each with its hidden parts.
 type Declared = Vec<(Task, Vec<PreparedPart>)>;
@@ -32,7 +33,8 @@ pub(in crate::commands) async fn prepare(
     if moves_partitions(statement) || !blocking::is_shared(cx, &table) || table.leaderless().is_some() {
         return Ok(None);
     }
-    let mut change = Change { statement, text, table: table.id, converted: vec![] };
+    let is_staged = AtomicBool::new(false);
+    let mut change = Change { statement, text, table: table.id, converted: vec![], is_staged: &is_staged };
     change.check_privileges(cx)?;
     if changes_types(statement) {
         let Some(converted) = Box::pin(change.choose_conversions(cx, &table)).await? else { return Ok(None) };
@@ -102,6 +104,8 @@ struct Change<'a> {
     table: RelationId,
     /// The integer columns that it converts instead of widening them in place.
     converted: Vec<String>,
+    /// True if the last rekey has staged the rows for a changefeed.
+    is_staged: &'a AtomicBool,
 }
 
 impl Change<'_> {
@@ -204,10 +208,15 @@ impl Change<'_> {
     fn bind_switch(&self, binder: &Binder<'_>, completed: &Completed<Declared>) -> Result<BoundDdl> {
         let (mut bound, planned) = self.plan(binder)?;
         let Some(table) = binder.catalog.tables().get(&self.table) else { return Ok(bound) };
+        // A changefeed may have been created since the copy.
+        let lacks_events = binder.catalog.logging().has_changefeed(table.id) && !self.is_staged.load(Ordering::Relaxed);
         let planned = planned.filter(|own| {
             completed.holds_in(binder.catalog)
                 && serves(&completed.declared, &own.tasks)
-                && own.rekey.as_ref().is_none_or(|rekey| rekey.is_served_by(binder.catalog, table, &own.result))
+                && own
+                    .rekey
+                    .as_ref()
+                    .is_none_or(|rekey| !lacks_events && rekey.is_served_by(binder.catalog, table, &own.result))
         });
         let mut kept = vec![];
         if let Some(planned) = planned {
@@ -284,7 +293,8 @@ impl Stages for Change<'_> {
             }
             if declared.iter().any(|(task, _)| task.work == Work::Targets) {
                 let first_step = |side: &StatementContext| self.first_rekey_step(cx, side, declared);
-                Box::pin(rekey::copy(cx, self.table, &first_step, column_work(declared))).await?;
+                let is_staged = Box::pin(rekey::copy(cx, self.table, &first_step, column_work(declared))).await?;
+                self.is_staged.store(is_staged, Ordering::Relaxed);
             }
             Ok(())
         })

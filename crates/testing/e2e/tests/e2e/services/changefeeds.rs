@@ -69,10 +69,15 @@ fn assert_events_rebuild_table(client: &mut Client) {
     assert_eq!(rebuilt, stored);
 }
 
+/// Returns a query that counts the sessions which wait for `writer`.
+fn count_waiters_for(writer: &mut Client) -> String {
+    let writer_id = rows(writer, "SELECT pg_backend_pid()").remove(0);
+    format!("SELECT count(*) FROM pg_stat_activity WHERE {writer_id} = ANY (pg_blocking_pids(pid))")
+}
+
 /// Runs `sql` until it waits for the open transaction of `writer`, which then runs `script`.
 fn run_behind_writer(server: &dyn Server, sql: &str, writer: &mut Client, script: &str) {
-    let writer_id = rows(writer, "SELECT pg_backend_pid()").remove(0);
-    let is_awaited = format!("SELECT count(*) FROM pg_stat_activity WHERE {writer_id} = ANY (pg_blocking_pids(pid))");
+    let is_awaited = count_waiters_for(writer);
     let mut owner = connect_online(server);
     thread::scope(|scope| {
         scope.spawn(|| run(&mut owner, sql));
@@ -337,11 +342,12 @@ fn rows_are_published_again_after_an_online_rewrite() {
     catch_up(&mut client);
     run(&mut client, "INSERT INTO other VALUES (7)");
     take_events(&mut client, &["d|{k:2}|{k:2,v:new}", "t", "r|{k:1}|{g:7,k:1,v:v1}", "c|{k:7}|{k:7}"]);
-    assert_eq!(expect_sql_error(&mut client, "ALTER TABLE t DROP CONSTRAINT t_pkey").0, "55000");
+    run(&mut client, "ALTER TABLE t DROP CONSTRAINT t_pkey");
+    take_events(&mut client, &["t", "r|{g:7,k:1,v:v1}"]);
 }
 
 #[test]
-fn writers_continue_during_a_rekey_that_keeps_the_keys_of_events() {
+fn writers_continue_during_a_rekey() {
     let cluster = Cluster::start(3);
     let (_repository, mut client) = start_log(&cluster);
     let mut owner = connect_online(&cluster);
@@ -365,13 +371,13 @@ fn writers_continue_during_a_rekey_that_keeps_the_keys_of_events() {
         run(&mut writer, "DELETE FROM t WHERE k = 1");
         assert_events_rebuild_table(&mut client);
         let operations = rows(&mut client, "SELECT op FROM changes ORDER BY event_id");
-        assert_eq!(operations, ["c", "c", "u", "d", "c", "t", "r", "r", "d"], "{change}");
+        assert_eq!(operations, ["c", "c", "t", "r", "r", "u", "d", "c", "d"], "{change}");
         run_all(&mut client, "DROP CHANGEFEED f; DROP TOPIC changes; DROP TABLE t");
     }
 }
 
 #[test]
-fn rekey_that_may_change_the_keys_of_events_blocks_writers() {
+fn rows_with_new_keys_are_published_at_their_rekey() {
     let atoll = Atoll::start();
     let (_repository, mut client) = start_log(&atoll);
     run_all(
@@ -385,12 +391,46 @@ fn rekey_that_may_change_the_keys_of_events_blocks_writers() {
         "ALTER k TYPE int USING v",
         "ALTER k TYPE int USING k + 1",
         "DROP CONSTRAINT t_pkey, ADD PRIMARY KEY (k, v)",
-        "DROP k, ADD k serial PRIMARY KEY",
+        "DROP CONSTRAINT t_pkey, ADD PRIMARY KEY (v)",
     ] {
-        assert_eq!(expect_sql_error(&mut owner, &format!("ALTER TABLE t {change}")).0, "55000", "{change}");
+        run(&mut owner, &format!("BEGIN; ALTER TABLE t {change}; ROLLBACK"));
+        run(&mut owner, &format!("BEGIN; ALTER TABLE t {change}; UPDATE t SET v = v + 10; COMMIT"));
+        assert_events_rebuild_table(&mut client);
     }
-    run_all(&mut client, "ALTER TABLE t ALTER k TYPE int USING k + 1; DELETE FROM t WHERE k = 3");
+    let counts = "SELECT op, count(*) FROM changes WHERE op IN ('t', 'r') GROUP BY op ORDER BY op";
+    assert_eq!(rows(&mut client, counts), ["r,10", "t,5"]);
+}
+
+#[test]
+fn rekey_publishes_the_changes_that_follow_its_staged_rows() {
+    let cluster = Cluster::start(3);
+    let (_repository, mut client) = start_log(&cluster);
+    run(&mut client, GATE);
+    run_all(
+        &mut client,
+        "CREATE TABLE t (k int PRIMARY KEY, v int) PARTITION BY HASH (v) WITH (fragments = 2);
+         CREATE CHANGEFEED f FOR t INTO changes; INSERT INTO t VALUES (1, 7), (2, 2); SELECT pg_advisory_lock(1)",
+    );
+    let mut owner = connect_online(cluster.node(2));
+    let mut writer = connect(cluster.node(2));
+    let awaited = count_waiters_for(&mut writer);
+    let statement = thread::spawn(move || run(&mut owner, "ALTER TABLE t ALTER v TYPE text USING 'v' || gate(v)"));
+    await_query_result(&mut client, "SELECT pg_try_advisory_xact_lock(2)", &["f"]);
+
+    // This row commits just before the copy, so it stops the fill that follows the staging.
+    run(&mut writer, "BEGIN; INSERT INTO t VALUES (3, 7)");
+    run(&mut client, "SELECT pg_advisory_unlock(1)");
+    await_query_result(&mut client, &awaited, &["1"]);
+    run(&mut client, "SELECT pg_advisory_lock(1)");
+    run(&mut writer, "COMMIT");
+    await_query_result(&mut client, "SELECT pg_try_advisory_xact_lock(2)", &["f"]);
+
+    run_all(&mut writer, "UPDATE t SET v = 1 WHERE k = 1; DELETE FROM t WHERE k = 2; INSERT INTO t VALUES (4, 4)");
+    run(&mut client, "SELECT pg_advisory_unlock(1)");
+    statement.join().expect("the statement should succeed");
     assert_events_rebuild_table(&mut client);
+    let copied = rows(&mut client, "SELECT after->>'k', after->>'v' FROM changes WHERE op = 'r' ORDER BY 1");
+    assert_eq!(copied, ["1,v1", "3,v7", "4,v4"]);
 }
 
 #[test]
@@ -439,12 +479,11 @@ fn rows_that_the_switch_fills_give_no_updates() {
     let change = "BEGIN; ALTER TABLE t ALTER v TYPE text USING v::text || gate(k); DROP TYPE mood; COMMIT";
     let mut owner = connect_online(&atoll);
     let mut writer = connect(&atoll);
-    let writer_id = rows(&mut writer, "SELECT pg_backend_pid()").remove(0);
+    let is_awaited = count_waiters_for(&mut writer);
     let statement = thread::spawn(move || run(&mut owner, change));
     await_query_result(&mut client, "SELECT pg_try_advisory_xact_lock(2)", &["f"]);
     run(&mut writer, "BEGIN; INSERT INTO t VALUES (8, 'ok')");
     run(&mut client, "SELECT pg_advisory_unlock(1)");
-    let is_awaited = format!("SELECT count(*) FROM pg_stat_activity WHERE {writer_id} = ANY (pg_blocking_pids(pid))");
     await_query_result(&mut client, &is_awaited, &["1"]);
     run(&mut writer, "COMMIT");
     statement.join().expect("the statement should succeed");
