@@ -6,7 +6,7 @@
 use super::{blocking, phase};
 use crate::ddl::DdlStep;
 use crate::statement::StatementContext;
-use atoll_model::{Catalog, FragmentBounds, FragmentId, RelationId, RelationName, Result, Stamp, Table};
+use atoll_model::{Catalog, FragmentBounds, FragmentId, RelationId, RelationName, Result, SiteId, Stamp, Table};
 use atoll_ports::cluster::{CopiedRows, Release};
 use atoll_ports::progress::WorkKind;
 use atoll_ports::scheduler;
@@ -74,13 +74,21 @@ pub(super) async fn stage_partitions(cx: &StatementContext, catalog: &Catalog, n
 
 /// Stages the rows of the fragments at some positions. Returns false if the table has lost one of them.
 pub(super) async fn stage(cx: &StatementContext, table: &Table, positions: BTreeSet<usize>) -> Result<bool> {
-    let fragments = positions.into_iter().map(|position| &table.fragments[position]);
-    let leaves: Vec<FragmentId> =
-        fragments.filter(|own| own.bounds.partition_key().is_none()).map(|own| own.id).collect();
+    let mut leaves: Vec<FragmentId> = vec![];
+    // The site of another partition may be down.
+    let mut sites: BTreeSet<SiteId> = BTreeSet::new();
+    for position in positions {
+        let fragment = &table.fragments[position];
+        if fragment.bounds.partition_key().is_none() {
+            leaves.push(fragment.id);
+            sites.extend(fragment.replicas.iter().copied());
+        }
+    }
+    let sites: &[SiteId] = &Vec::from_iter(sites);
     let progress = cx.view.session.commands.start_work(WorkKind::SchemaChange, table.id.0);
     let total_rows: u64 = leaves.iter().map(|id| cx.shared.cluster.sites().statistics(table, *id).rows).sum();
     progress.begin_phase("logging rows for changefeeds", total_rows);
-    let since = phase::run(cx, |cx: StatementContext| async move { cx.txn.begin_staging(table).await }).await?;
+    let since = phase::run(cx, |cx: StatementContext| async move { cx.txn.begin_staging(sites).await }).await?;
     for fragment in &leaves {
         let mut remaining = Some(KeyRange::ALL);
         while let Some(range) = remaining {

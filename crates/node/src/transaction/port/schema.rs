@@ -147,10 +147,8 @@ impl SchemaChanges for Txn {
         self.locker().can_stage(table)
     }
 
-    async fn begin_staging(&self, table: &Table) -> Result<Stamp> {
-        let mut sites: Vec<SiteId> = vec![];
-        table.fragments.iter().for_each(|fragment| sites.extend(fragment.replicas.iter().copied()));
-        settled_stamp(&self.node, &sites).await
+    async fn begin_staging(&self, sites: &[SiteId]) -> Result<Stamp> {
+        settled_stamp(&self.node, sites).await
     }
 
     async fn stage_rows(

@@ -4,7 +4,9 @@ use crate::cluster::TableLock;
 use crate::replica::Replica;
 use crate::site::{IndexStep, IndexStepResult, KeyRange, LockWait};
 use atoll_macros::dyn_async;
-use atoll_model::{Catalog, CatalogCommand, Footprint, FragmentId, IndexId, RelationId, Result, Stamp, Table, Value};
+use atoll_model::{
+    Catalog, CatalogCommand, Footprint, FragmentId, IndexId, RelationId, Result, SiteId, Stamp, Table, Value,
+};
 use std::sync::Arc;
 
 /// The outcome of [`SchemaChanges::copy_to_targets`] or [`SchemaChanges::stage_rows`].
@@ -131,11 +133,11 @@ pub trait SchemaChanges: Send + Sync {
     /// one waits for them. It must not block the table's writers, and have no snapshot that outlasts its statement.
     fn can_stage(&self, table: RelationId) -> bool;
 
-    /// Returns a stamp such that later statements see all commits to a table up to it.
+    /// Returns a stamp such that later statements see all commits up to it at these sites.
     ///
     /// # Errors
     /// `LockTimeout` or `SiteUnavailable` if such a commit does not end.
-    async fn begin_staging(&self, table: &Table) -> Result<Stamp>;
+    async fn begin_staging(&self, sites: &[SiteId]) -> Result<Stamp>;
 
     /// Locks the table for writing, and logs the first rows in a range of the fragment at `position`. The statement
     /// must have begun after [`begin_staging`](Self::begin_staging) returned `since`. It locks no rows.
