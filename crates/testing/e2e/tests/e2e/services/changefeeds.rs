@@ -310,6 +310,51 @@ fn partitions_that_leave_together_publish_each_staged_row_once() {
 }
 
 #[test]
+fn changefeed_resumes_among_staged_rows() {
+    let atoll = Atoll::start();
+    let (_repository, mut client) = start_log(&atoll);
+    // The constraint stops the changefeed after some batches, and it then discards its reader.
+    run_all(
+        &mut client,
+        "CREATE TABLE t (k int PRIMARY KEY, v text) PARTITION BY RANGE (k);
+         CREATE TABLE p PARTITION OF t FOR VALUES FROM (0) TO (2000);
+         INSERT INTO t SELECT k, repeat('x', 10000) FROM generate_series(1, 1000) k;
+         CREATE CHANGEFEED f FOR t INTO changes;
+         ALTER TABLE changes ADD CONSTRAINT early CHECK (split_part(source->>'sequence', '/', 2)::bigint < 500)",
+    );
+    run(&mut connect_online(&atoll), "TRUNCATE p");
+    await_query_result(&mut client, STATE_SQL, &["failing"]);
+    assert_eq!(rows(&mut client, "SELECT count(*) BETWEEN 1 AND 500 FROM changes"), ["t"]);
+    run_all(
+        &mut client,
+        "ALTER TABLE changes DROP CONSTRAINT early; ALTER CHANGEFEED f RESUME; INSERT INTO t VALUES (1, 'new')",
+    );
+    catch_up(&mut client);
+    let counts = "SELECT op, count(*), count(DISTINCT key) FROM changes GROUP BY op ORDER BY op";
+    assert_eq!(rows(&mut client, counts), ["c,1,1", "d,1000,1000"]);
+    assert_eq!(rows(&mut client, "SELECT op FROM changes ORDER BY event_id DESC LIMIT 1"), ["c"]);
+}
+
+#[test]
+fn rows_are_staged_while_the_site_of_another_partition_is_down() -> TestResult {
+    let mut cluster = Cluster::start_unreplicated(3);
+    let (_repository, mut client) = start_log(&cluster);
+    run_all(
+        &mut client,
+        "CREATE TABLE t (k int PRIMARY KEY) PARTITION BY LIST (k);
+         CREATE TABLE p PARTITION OF t FOR VALUES IN (1) TABLESPACE node1;
+         CREATE TABLE far PARTITION OF t FOR VALUES IN (3) TABLESPACE node3;
+         INSERT INTO t VALUES (1), (3); CREATE CHANGEFEED f FOR t INTO changes",
+    );
+    cluster.stop(3)?;
+    run(&mut connect_online(&cluster), "DROP TABLE p");
+    cluster.restart(3)?;
+    cluster.eventually("the topic can be read", |own| own.query("SELECT FROM changes").map(|_| true))?;
+    take_events(&mut client, &["d|{k:1}|{k:1}"]);
+    Ok(())
+}
+
+#[test]
 fn constant_column_that_is_filled_for_an_index_gives_no_events() {
     let atoll = Atoll::start();
     let (_repository, mut client) = start_log(&atoll);
@@ -401,13 +446,11 @@ fn rows_with_new_keys_are_published_at_their_rekey() {
     assert_eq!(rows(&mut client, counts), ["r,10", "t,5"]);
 }
 
-#[test]
-fn rekey_publishes_the_changes_that_follow_its_staged_rows() {
-    let cluster = Cluster::start(3);
-    let (_repository, mut client) = start_log(&cluster);
-    run(&mut client, GATE);
+/// Rekeys a new table `t` with a changefeed and the keys 1 to 3. Calls `meanwhile` once its rows are staged.
+fn rekey_with_pause(cluster: &Cluster, client: &mut Client, meanwhile: impl FnOnce(&mut Client)) {
+    run(client, GATE);
     run_all(
-        &mut client,
+        client,
         "CREATE TABLE t (k int PRIMARY KEY, v int) PARTITION BY HASH (v) WITH (fragments = 2);
          CREATE CHANGEFEED f FOR t INTO changes; INSERT INTO t VALUES (1, 7), (2, 2); SELECT pg_advisory_lock(1)",
     );
@@ -415,22 +458,51 @@ fn rekey_publishes_the_changes_that_follow_its_staged_rows() {
     let mut writer = connect(cluster.node(2));
     let awaited = count_waiters_for(&mut writer);
     let statement = thread::spawn(move || run(&mut owner, "ALTER TABLE t ALTER v TYPE text USING 'v' || gate(v)"));
-    await_query_result(&mut client, "SELECT pg_try_advisory_xact_lock(2)", &["f"]);
+    await_query_result(client, "SELECT pg_try_advisory_xact_lock(2)", &["f"]);
 
     // This row commits just before the copy, so it stops the fill that follows the staging.
     run(&mut writer, "BEGIN; INSERT INTO t VALUES (3, 7)");
-    run(&mut client, "SELECT pg_advisory_unlock(1)");
-    await_query_result(&mut client, &awaited, &["1"]);
-    run(&mut client, "SELECT pg_advisory_lock(1)");
+    run(client, "SELECT pg_advisory_unlock(1)");
+    await_query_result(client, &awaited, &["1"]);
+    run(client, "SELECT pg_advisory_lock(1)");
     run(&mut writer, "COMMIT");
-    await_query_result(&mut client, "SELECT pg_try_advisory_xact_lock(2)", &["f"]);
+    await_query_result(client, "SELECT pg_try_advisory_xact_lock(2)", &["f"]);
 
-    run_all(&mut writer, "UPDATE t SET v = 1 WHERE k = 1; DELETE FROM t WHERE k = 2; INSERT INTO t VALUES (4, 4)");
-    run(&mut client, "SELECT pg_advisory_unlock(1)");
+    meanwhile(&mut writer);
+    run(client, "SELECT pg_advisory_unlock(1)");
     statement.join().expect("the statement should succeed");
+}
+
+#[test]
+fn rekey_publishes_the_changes_that_follow_its_staged_rows() {
+    let cluster = Cluster::start(3);
+    let (_repository, mut client) = start_log(&cluster);
+    rekey_with_pause(&cluster, &mut client, |writer| {
+        run_all(writer, "UPDATE t SET v = 1 WHERE k = 1; DELETE FROM t WHERE k = 2; INSERT INTO t VALUES (4, 4)");
+    });
     assert_events_rebuild_table(&mut client);
     let copied = rows(&mut client, "SELECT after->>'k', after->>'v' FROM changes WHERE op = 'r' ORDER BY 1");
     assert_eq!(copied, ["1,v1", "3,v7", "4,v4"]);
+}
+
+#[test]
+fn changefeed_fails_until_its_restart_if_staged_rows_have_expired() {
+    let cluster = Cluster::start(3);
+    let (_repository, mut client) = start_log(&cluster);
+    await_query_result(&mut client, "SELECT last_backup_at IS NOT NULL FROM atoll.repositories", &["t"]);
+    run(&mut client, "ALTER REPOSITORY vault OPTIONS (keep '1 second')");
+    rekey_with_pause(&cluster, &mut client, |writer| {
+        // Retention spares the last two segments.
+        for key in 4..=6 {
+            run(writer, &format!("INSERT INTO t VALUES ({key}, 0)"));
+            catch_up(writer);
+        }
+        run_all(writer, "BACKUP TO vault; SELECT pg_sleep(1.1); BACKUP TO vault");
+    });
+    await_query_result(&mut client, "SELECT last_error LIKE '%is missing%RESTART%' FROM atoll.changefeeds", &["t"]);
+    assert_eq!(rows(&mut client, "SELECT count(*) FROM changes WHERE op <> 'c'"), ["0"]);
+    run(&mut client, "ALTER CHANGEFEED f RESTART");
+    assert_events_rebuild_table(&mut client);
 }
 
 #[test]
