@@ -196,6 +196,11 @@ impl MarkTable {
         }
     }
 
+    /// Records that a store which has joined has since discarded data on which the catalog may rely.
+    pub fn begin_rebuilding(&mut self) {
+        self.phase = Phase::Rebuilding;
+    }
+
     /// Records that the catalog no longer lists any stale replica in this store as serving.
     pub fn mark_rebuilt(&mut self) {
         self.phase = Phase::Trusted;

@@ -24,7 +24,7 @@ mod storage;
 mod vectors;
 mod views;
 
-pub use self::damage::discard_damaged_members;
+pub use self::damage::{DiscardedPart, discard_damaged_parts};
 
 use self::backpressure::delay_writer;
 use self::member::Members;

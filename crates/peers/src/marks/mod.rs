@@ -282,6 +282,14 @@ impl HighWaterMarks {
         Ok(incarnation)
     }
 
+    /// Records that this store has discarded data on which the catalog may rely. The incarnation must have begun.
+    ///
+    /// # Errors
+    /// Fails if the store cannot be written.
+    pub async fn begin_rebuilding(&self) -> Result<()> {
+        self.update(|record| record.table.begin_rebuilding()).await
+    }
+
     /// Records that the catalog relies on no stale replica in this store.
     ///
     /// # Errors

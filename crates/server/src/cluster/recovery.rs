@@ -1,4 +1,5 @@
-//! Recovery of a node's replicas after it has rejoined with an empty or outdated store.
+//! Recovery of a node's replicas after it has rejoined with an empty or outdated store, or a repair has discarded data
+//! of its sites.
 //!
 //! Leaderless replicas and members of replica groups are marked stale in the store, and their own protocols refill
 //! them. All other replicas are taken out of service in the catalog, and then catch up like any stale replica.
@@ -15,6 +16,7 @@ use atoll_peers::consensus::Consensus;
 use atoll_peers::marks::{HighWaterMarks, Phase};
 use atoll_peers::membership::IncarnationRecord;
 
+use super::healing::DataDirectory;
 use super::term::TermManager;
 
 const RETRY_DELAY: Duration = Duration::from_millis(200);
@@ -24,6 +26,7 @@ pub(super) async fn begin_incarnation(
     marks: &HighWaterMarks,
     engine: &Arc<EmbeddedEngine>,
     consensus: &Consensus,
+    directory: &DataDirectory,
     cluster: ClusterId,
     me: NodeId,
 ) -> Result<IncarnationRecord> {
@@ -43,6 +46,11 @@ pub(super) async fn begin_incarnation(
     let incarnation = marks.begin_incarnation(cluster, consensus.applied_index()).await?;
     if is_new {
         marks.mark_rebuilt().await?;
+    }
+    if directory.has_lost_sites()? {
+        // The change log learns only from the report that the outboxes are gone.
+        marks.begin_rebuilding().await?;
+        directory.run(DataDirectory::forget_lost_sites).await?;
     }
     engine.set_offline(marks.phase() == Phase::Rebuilding);
     Ok(incarnation)

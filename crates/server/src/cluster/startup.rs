@@ -194,7 +194,8 @@ impl Startup {
     async fn start_components(&self, cluster: ClusterId, consensus: Arc<Consensus>) -> Result<Arc<TermManager>> {
         let Startup { config, me, engine, transport, services, marks, .. } = self;
         let store = engine.store();
-        let incarnation = recovery::begin_incarnation(marks, engine, &consensus, cluster, *me).await?;
+        let directory = DataDirectory::new(&config.data);
+        let incarnation = recovery::begin_incarnation(marks, engine, &consensus, &directory, cluster, *me).await?;
 
         let address_source = consensus.clone();
         let links = ExchangeLinks {

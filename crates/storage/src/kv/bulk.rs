@@ -100,6 +100,12 @@ pub(super) fn end(shared: &Shared, ingestions: &[&Ingestion], intents: Vec<Inten
     }
 }
 
+/// Returns true if [`recover`] would undo a commit.
+pub(super) fn is_interrupted(metadata: &Keyspace, records: &Keyspace) -> fjall::Result<bool> {
+    let has_load = !read_intents(metadata, INTENT_PREFIX)?.is_empty();
+    Ok(has_load || !read_intents(records, record::INTENT_PREFIX.as_bytes())?.is_empty())
+}
+
 /// Undoes the large commits that were interrupted by a crash. `records` is the tree of the prepare records, and
 /// `versions` that of the undo log.
 pub(crate) fn recover(
@@ -148,7 +154,7 @@ fn open_site(db: &Database, name: &str) -> fjall::Result<Keyspace> {
     db.keyspace(&keyspace_name(name), KeyspaceCreateOptions::default)
 }
 
-fn synced_batch(db: &Database) -> OwnedWriteBatch {
+pub(super) fn synced_batch(db: &Database) -> OwnedWriteBatch {
     OwnedWriteBatch::with_capacity(db.clone(), 1).durability(Some(PersistMode::SyncAll))
 }
 

@@ -4,8 +4,8 @@
 //! therefore lags behind the files. It has only statements that no later work of the engine makes false, so neither a
 //! crash nor a run of a release without an inventory can make it contradict an intact store.
 //!
-//! Invariant: a statement is recorded only once it is durably true. Tests: `power_loss_is_never_mistaken_for_damage`,
-//! `a_release_without_an_inventory_may_use_the_store`.
+//! Invariant: a statement about an intact store is recorded only once it is durably true.
+//! Tests: `power_loss_is_never_mistaken_for_damage`, `a_release_without_an_inventory_may_use_the_store`.
 
 use super::format::{read_if_exists, replace_file};
 use super::journal::Journal;
@@ -54,6 +54,12 @@ pub(super) struct TreeState {
     pub(super) oldest_unflushed: Option<u64>,
 }
 
+impl TreeState {
+    /// A state that no tree reaches. A [repair](super::repair) records it, so that every release takes the tree for
+    /// damaged until the repair is complete.
+    pub(super) const UNDER_REPAIR: TreeState = TreeState { version: u64::MAX, oldest_unflushed: None };
+}
+
 impl Inventory {
     /// Returns `None` if no release with an inventory has opened the store.
     pub(super) fn read(dir: &Path) -> Result<Option<Inventory>> {
@@ -72,7 +78,7 @@ impl Inventory {
         postcard::from_bytes(encoded).ok()
     }
 
-    fn write(&self, dir: &Path) -> Result<()> {
+    pub(super) fn write(&self, dir: &Path) -> Result<()> {
         let mut bytes = MAGIC.to_vec();
         postcard::to_extend(self, &mut bytes).map_err(|e| Error::internal(e.to_string()))?;
         bytes.extend(xxh3_64(&bytes).to_le_bytes());

@@ -32,9 +32,9 @@ use std::os::unix::fs::symlink;
 use std::path::Path;
 
 /// The IDs of some fragments. The keys of a fragment start with its ID.
-type Fragments = RangeInclusive<u32>;
+pub type Fragments = RangeInclusive<u32>;
 
-const ALL_FRAGMENTS: Fragments = 0..=u32::MAX;
+pub(super) const ALL_FRAGMENTS: Fragments = 0..=u32::MAX;
 
 /// The size of the tables of a rebuilt tree.
 const TABLE_BYTES: u64 = 64 << 20;

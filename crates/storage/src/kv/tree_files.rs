@@ -89,6 +89,8 @@ pub(super) fn list_tables(tree: &Path) -> Result<Vec<TableFile>> {
 pub(super) struct Manifest {
     pub(super) version: u64,
     pub(super) tables: Vec<TableFile>,
+    /// The position of the first table of each run. The tables of a run have disjoint keys, and ascend.
+    run_starts: Vec<usize>,
 }
 
 impl Manifest {
@@ -117,10 +119,12 @@ impl Manifest {
     pub(super) fn parse(tree: &Path, version: u64, bytes: &[u8]) -> Option<Manifest> {
         let mut rest = section(bytes, b"tables")?;
         let mut tables = Vec::new();
+        let mut run_starts = Vec::new();
         let [levels] = take(&mut rest)?;
         for _ in 0..levels {
             let [runs] = take(&mut rest)?;
             for _ in 0..runs {
+                run_starts.push(tables.len());
                 for _ in 0..u32::from_le_bytes(take(&mut rest)?) {
                     let id = u64::from_le_bytes(take(&mut rest)?);
                     let [_checksum_type] = take(&mut rest)?;
@@ -130,7 +134,15 @@ impl Manifest {
                 }
             }
         }
-        rest.is_empty().then_some(Manifest { version, tables })
+        rest.is_empty().then_some(Manifest { version, tables, run_starts })
+    }
+
+    /// Returns the tables before and after a position, if its run has both.
+    pub(super) fn neighbors(&self, position: usize) -> Option<(&TableFile, &TableFile)> {
+        if self.run_starts.iter().any(|start| [position, position + 1].contains(start)) {
+            return None;
+        }
+        self.tables.get(position.checked_sub(1)?).zip(self.tables.get(position + 1))
     }
 }
 

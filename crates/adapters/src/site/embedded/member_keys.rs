@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// The bits that turn a group's ID into the ID of the fragment.
-const FRAGMENT_BITS: u32 = 3 << 30;
+pub(super) const FRAGMENT_BITS: u32 = 3 << 30;
 
 const APPLIED: u16 = 0;
 const DEFINITIONS: u16 = 1;
@@ -168,24 +168,18 @@ impl MemberKeys {
     }
 }
 
-/// Returns the groups whose members in a stopped store define `fragments`, or `None` if one belongs to no member.
-pub(super) fn find_groups(space: &StoppedSpace, fragments: &BTreeSet<u32>) -> Result<Option<BTreeSet<SiteId>>> {
-    let mut groups = BTreeSet::new();
-    let mut undefined = fragments.clone();
-    for key in space.keys_from(&FRAGMENT_BITS.to_be_bytes())? {
-        let Some((own_fragment, rest)) = key.split_first_chunk::<4>() else { continue };
-        let defined = rest.strip_prefix(DEFINITIONS.to_be_bytes().as_slice());
-        let defined = defined.and_then(|id| <[u8; 4]>::try_from(id).ok()).map(u32::from_be_bytes);
-        if let Some(fragment) = defined.filter(|fragment| fragments.contains(fragment)) {
-            undefined.remove(&fragment);
-            groups.insert(SiteId(u32::from_be_bytes(*own_fragment) & !FRAGMENT_BITS));
-        }
-    }
-    Ok(undefined.is_empty().then_some(groups))
+/// Returns the fragments that the members in a stopped store define, each with its group.
+pub(super) fn defined_fragments(space: &StoppedSpace<'_>) -> Result<Vec<(u32, SiteId)>> {
+    let parse = |key: &[u8]| {
+        let (own_fragment, rest) = key.split_first_chunk::<4>()?;
+        let fragment = <[u8; 4]>::try_from(rest.strip_prefix(DEFINITIONS.to_be_bytes().as_slice())?).ok()?;
+        Some((u32::from_be_bytes(fragment), SiteId(u32::from_be_bytes(*own_fragment) & !FRAGMENT_BITS)))
+    };
+    Ok(space.keys_from(&FRAGMENT_BITS.to_be_bytes())?.iter().filter_map(|key| parse(&key[..])).collect())
 }
 
 /// Makes the members of `groups` in a stopped store blank. Their definitions remain, so that their rows can be purged.
-pub(super) fn invalidate(space: &StoppedSpace, groups: &BTreeSet<SiteId>) -> Result<()> {
+pub(super) fn invalidate(space: &StoppedSpace<'_>, groups: &BTreeSet<SiteId>) -> Result<()> {
     let positions: BTreeSet<_> = groups.iter().map(|group| key_prefix(FRAGMENT_BITS | group.0, APPLIED)).collect();
     space.delete(&positions)
 }

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `IDENTITY`, `IDENTITY2` | Two copies of the node, its cluster and the addresses of the members |
 //! | `DAMAGED` | The damage of the current store, and what the next start does about it |
+//! | `SITES_LOST` | Empty. A repair has discarded data of the sites, and the store does not record that yet |
 //! | `damaged.partial` | The old store while it is being moved. Creating this directory decides the reset |
 //! | `damaged` | The old store, until the node is rebuilt |
 //!
@@ -13,16 +14,18 @@ use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
-use atoll_adapters::site::embedded::discard_damaged_members;
+use atoll_adapters::site::embedded::{DiscardedPart, discard_damaged_parts};
 use atoll_model::{Error, ErrorKind, NodeId, Result};
 use atoll_peers::marks::FormerCluster;
 use atoll_peers::resets::NodeIdentity;
+use atoll_ports::group::MemberId;
 use atoll_ports::task::join_error;
 use serde::{Deserialize, Serialize};
 
 /// A node needs its identity when its disk has damaged the store, so one file would not be enough.
 const IDENTITIES: [&str; 2] = ["IDENTITY", "IDENTITY2"];
 const MARKER: &str = "DAMAGED";
+const SITES_LOST: &str = "SITES_LOST";
 const PARTIAL: &str = "damaged.partial";
 const OLD_STORE: &str = "damaged";
 
@@ -59,7 +62,7 @@ pub(in crate::cluster) struct DataDirectory(PathBuf);
 
 /// Returns true if an entry of the data directory is part of the store. Blobs and the operator's files are not.
 fn belongs_to_store(name: &str) -> bool {
-    matches!(name, "FORMAT" | "lsm" | "segments" | MARKER | atoll_storage::log::DIRECTORY)
+    matches!(name, "FORMAT" | "lsm" | "segments" | MARKER | SITES_LOST | atoll_storage::log::DIRECTORY)
         || name == atoll_storage::vectors::DIRECTORY
         || name == atoll_storage::kv::PREPARED_DIRECTORY
         || name.starts_with("INVENTORY")
@@ -72,7 +75,10 @@ impl DataDirectory {
     }
 
     /// Runs a method on a thread that may block.
-    pub(super) async fn run(&self, work: impl FnOnce(&DataDirectory) -> Result<()> + Send + 'static) -> Result<()> {
+    pub(in crate::cluster) async fn run(
+        &self,
+        work: impl FnOnce(&DataDirectory) -> Result<()> + Send + 'static,
+    ) -> Result<()> {
         let directory = self.clone();
         let task = tokio::task::spawn_blocking(move || work(&directory));
         task.await.map_err(join_error)?
@@ -124,17 +130,38 @@ impl DataDirectory {
         write().map_err(|error| file_error("write", &path, &error))
     }
 
-    /// Repairs the store by discarding only the members of replica groups that are damaged. The caller must hold the
-    /// lock. After an error, the store must be set aside.
-    pub(super) fn discard_members(&self, damage: &Error) -> Result<()> {
-        for member in discard_damaged_members(&self.0, &|file| damage.message().contains(file))? {
-            tracing::warn!(group = %member.group, site = %member.site, "discarded a damaged member; keeping the others");
-        }
-        let marker = self.0.join(MARKER);
-        match fs::remove_file(&marker).and_then(|()| sync(&self.0)) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(file_error("delete", &marker, &error)),
+    fn remove(&self, name: &str) -> Result<()> {
+        let path = self.0.join(name);
+        match fs::remove_file(&path).and_then(|()| sync(&self.0)) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(file_error("delete", &path, &error)),
             _ => Ok(()),
         }
+    }
+
+    /// Repairs the store by discarding only the damaged members of replica groups, or the damaged sites. The caller
+    /// must hold the lock. After an error, the store must be set aside.
+    pub(super) fn discard_parts(&self, damage: &Error) -> Result<()> {
+        let record_loss = || self.replace(SITES_LOST, &[]);
+        for part in discard_damaged_parts(&self.0, &|file| damage.message().contains(file), &record_loss)? {
+            match part {
+                DiscardedPart::Member(MemberId { group, site }) => {
+                    tracing::warn!(%group, %site, "discarded a damaged member; keeping the others");
+                }
+                DiscardedPart::Site(site) => tracing::warn!(%site, "emptied a damaged site; keeping the other data"),
+            }
+        }
+        self.remove(MARKER)
+    }
+
+    /// Returns true if a repair has discarded data on which the catalog may rely.
+    pub(in crate::cluster) fn has_lost_sites(&self) -> Result<bool> {
+        let path = self.0.join(SITES_LOST);
+        path.try_exists().map_err(|error| file_error("find", &path, &error))
+    }
+
+    /// Call it once the store itself records that the loss must be reported.
+    pub(in crate::cluster) fn forget_lost_sites(&self) -> Result<()> {
+        self.remove(SITES_LOST)
     }
 
     pub(super) fn old_store(&self) -> PathBuf {

@@ -5,9 +5,10 @@
 //!    it is leaving, shuts down and executes itself again. Only that ends every use of the store.
 //! 2. `stopped`: before the new process opens the store, it asks for the final permission. A store that does not open
 //!    enters here.
-//! 3. `directory`: if the damage has hit only the rows of some members of replica groups, they become blank, and the
-//!    node keeps everything else. Otherwise the store moves to a subdirectory, and the node opens an empty one, as
-//!    after the loss of a disk. The file with its identity stays, and tells it which cluster to rejoin.
+//! 3. `directory`: if the damage is confined to the trees of sites, the members of replica groups that it may have hit
+//!    become blank, or at worst those sites are emptied. The node keeps everything else. Otherwise the store moves to a
+//!    subdirectory, and the node opens an empty one, as after the loss of a disk. The file with its identity stays, and
+//!    tells it which cluster to rejoin.
 //! 4. `running`: once its replicas are rebuilt, the node deletes any old store.
 //!
 //! Invariant: data is discarded only by a process that has not used the store, with a permission given to that process.

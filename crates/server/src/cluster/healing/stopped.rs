@@ -1,5 +1,5 @@
 //! Opens the store of a cluster node. If it is damaged and the cluster permits a reset, this discards the damaged
-//! members of replica groups, or else replaces the store with an empty one.
+//! members or sites, or else replaces the store with an empty one.
 //!
 //! Invariant: the data directory is locked from before the permission is requested until the data is discarded.
 
@@ -94,7 +94,7 @@ pub(crate) fn explain_failed_start(data: &Path, store: &Store, error: StartError
 /// What a reset has given up.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Discarded {
-    Members,
+    Parts,
     Store,
 }
 
@@ -161,9 +161,9 @@ impl Reset<'_> {
     }
 
     async fn discard(&self, damage: Error) -> Result<Discarded, StartError> {
-        let Err(error) = self.directory.run(move |directory| directory.discard_members(&damage)).await else {
-            probes::rare("healing: only the damaged members are discarded");
-            return Ok(Discarded::Members);
+        let Err(error) = self.directory.run(move |directory| directory.discard_parts(&damage)).await else {
+            probes::rare("healing: only the damaged parts are discarded");
+            return Ok(Discarded::Parts);
         };
         tracing::info!(%error, "cannot rebuild only a part of the store");
         self.directory.run(DataDirectory::set_store_aside).await?;

@@ -24,7 +24,7 @@ mod journals;
 mod tests;
 
 use self::journals::Journals;
-use super::inventory::Inventory;
+use super::inventory::{Inventory, TreeState};
 use super::journal_file::{JournalFile, list_journals};
 use super::space::METADATA_TREE;
 use super::tree_files::{
@@ -79,6 +79,10 @@ impl Tree {
         self.error.is_none() && self.table_errors.is_empty()
     }
 
+    pub(super) fn errors(&self) -> impl Iterator<Item = &Error> {
+        self.error.iter().chain(self.table_errors.values())
+    }
+
     pub(super) fn tables(&self) -> impl Iterator<Item = &TableFile> {
         self.manifest.iter().flat_map(|manifest| &manifest.tables)
     }
@@ -131,8 +135,13 @@ impl Survey {
 
     /// Returns one error for each damaged, missing or unreadable file.
     pub(crate) fn errors(&self) -> impl Iterator<Item = &Error> {
-        let trees = self.trees.values().flat_map(|tree| tree.error.iter().chain(tree.table_errors.values()));
+        let trees = self.trees.values().flat_map(Tree::errors);
         self.other_errors.iter().chain(&self.journals.errors).chain(trees)
+    }
+
+    /// Returns the least version that the journals' marks of loads require of a tree.
+    pub(super) fn loaded_version(&self, tree: u64) -> u64 {
+        self.journals.trees.get(&tree).copied().unwrap_or_default()
     }
 
     /// Reads everything but the tables with data. Each file is read after those that make claims about it.
@@ -294,6 +303,9 @@ fn check_engine_version(lsm: &Path) -> Result<()> {
 }
 
 fn read_tree(path: &Path, min_version: u64) -> Tree {
+    if min_version == TreeState::UNDER_REPAIR.version {
+        return Tree { error: Some(damage_error(path, "is left from an interrupted repair")), ..Tree::default() };
+    }
     match Manifest::read(path) {
         Ok(Manifest { version, .. }) if version < min_version => {
             let current = path.join(CURRENT_VERSION_FILE);

@@ -179,6 +179,39 @@ fn damaged_block_rebuilds_only_its_member() -> TestResult {
 }
 
 #[test]
+fn damaged_manifest_empties_only_its_site() -> TestResult {
+    let mut cluster = start();
+    let mut client = connect(cluster.node(1));
+    PLAIN.create(&mut client, SHARDED);
+    WRITE_ALL.create(&mut client, "WITH (sites = 'main, node3', replicas = 2, replication = 'all')");
+    flush(&cluster)?;
+    cluster.stop(3)?;
+    // Nothing can purge these rows from the emptied site, so they must not return from its journal.
+    let delete = "DELETE FROM filler WHERE id > 1";
+    cluster.eventually("the rows are deleted", |client| client.query(delete).map(|_| true))?;
+
+    let has_rows = |path: &PathBuf| {
+        fs::read(path).is_ok_and(|bytes| bytes.windows(PLAIN.1.len()).any(|window| window == PLAIN.1.as_bytes()))
+    };
+    let table = table_files(&cluster.node(3).data().join("lsm")).into_iter().find(has_rows);
+    let table = table.expect("a table file should have the rows");
+    fs::write(table.ancestors().nth(2).expect("a table is in a tree").join("current"), "damaged")?;
+    cluster.restart(3)?;
+    assert_healed(&cluster, 3)?;
+
+    let log = cluster.node(3).log_output();
+    assert!(log.contains("emptied a damaged site") && log.contains("a site has lost data"), "{log}");
+    assert!(!log.contains("moved the damaged store aside"), "{log}");
+    assert!(!cluster.node(3).data().join("SITES_LOST").exists());
+    cluster.eventually("the replicas are compared", |client| {
+        let findings: Vec<String> = client.query("VERIFY")?.rows.iter().map(|row| format!("{row:?}")).collect();
+        Ok(!findings.is_empty() && findings.iter().all(|row| row.contains("summary")))
+    })?;
+    WRITE_ALL.assert_complete(&mut connect(cluster.node(3)));
+    Ok(())
+}
+
+#[test]
 fn node_with_an_only_copy_keeps_its_store_and_serves_what_it_can_read() -> TestResult {
     let mut cluster = start();
     let mut client = connect(cluster.node(2));
