@@ -30,6 +30,7 @@ use std::io::{self, BufWriter, Write as _};
 use std::ops::RangeInclusive;
 use std::os::unix::fs::symlink;
 use std::path::Path;
+use xxhash_rust::xxh3::xxh3_128;
 
 /// The IDs of some fragments. The keys of a fragment start with its ID.
 pub type Fragments = RangeInclusive<u32>;
@@ -229,6 +230,14 @@ pub(super) fn read_blocks(file: &[u8], mut visit: impl FnMut(InternalValue)) -> 
         gaps.push(last_fragment..=u32::MAX);
     }
     gaps
+}
+
+/// Returns true if a block of a table, of any type, does not match the checksum in its header.
+pub(super) fn has_invalid_block(file: &[u8]) -> bool {
+    find_headers(file).iter().any(|(offset, header)| {
+        let data = file.get(offset + Header::serialized_len()..offset + block_bytes(header));
+        data.is_none_or(|data| xxh3_128(data) != header.checksum.into_u128())
+    })
 }
 
 /// Returns the valid headers of a table's blocks, with their offsets.

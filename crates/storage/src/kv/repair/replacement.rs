@@ -6,7 +6,7 @@
 use crate::error::damage_error;
 use crate::kv::error::lsm_error;
 use crate::kv::keys::{MAX_KEY, successor};
-use crate::kv::salvage::{Fragments, fragment_of, read_blocks};
+use crate::kv::salvage::{Fragments, fragment_of, has_invalid_block, read_blocks};
 use crate::kv::tree_files::{Manifest, TableFile};
 use crate::paced_reader::open_file;
 use atoll_model::{Error, Result};
@@ -37,15 +37,10 @@ impl Replacement {
     /// `DataCorrupted` if the range of its keys is unknown. `DiskFull`, `Io`.
     pub(super) fn write(manifest: &Manifest, position: usize) -> Result<Replacement> {
         let table = &manifest.tables[position];
-        let (keys, contents) = match keys_of(table) {
-            Some(keys) => {
-                let contents = Some(read_remains(table)?).filter(|contents| shows_gaps(contents, &keys));
-                (keys, contents.unwrap_or_default())
-            }
-            None => {
-                let unknown = || damage_error(&table.path(), "may have had keys of any fragment");
-                (keys_between_neighbors(manifest, position).ok_or_else(unknown)?, Vec::new())
-            }
+        let unknown = || damage_error(&table.path(), "may have had keys of any fragment");
+        let Remains { keys, contents } = match Remains::of(table)? {
+            Some(remains) => remains,
+            None => Remains::without_entries(keys_between_neighbors(manifest, position).ok_or_else(unknown)?),
         };
         let path = table.replacement_path();
         let failed = |error: lsm_tree::Error| lsm_error("writing", &path, &fjall::Error::from(error));
@@ -86,6 +81,40 @@ impl Drop for Replacement {
     }
 }
 
+/// What can be trusted of a damaged table.
+struct Remains {
+    /// A range that includes all of its keys.
+    keys: RangeInclusive<Slice>,
+    /// Its file, or nothing if no entry is kept.
+    contents: Vec<u8>,
+}
+
+impl Remains {
+    /// Returns `None` unless invalid blocks explain the damage. The file may then be another table with the same ID,
+    /// whose metadata says nothing about the lost keys.
+    fn of(table: &TableFile) -> Result<Option<Remains>> {
+        let Some(keys) = keys_of(table) else { return Ok(None) };
+        let contents = read_remains(table)?;
+        let mut previous = keys.start().clone();
+        let mut is_sorted = true;
+        let gaps = read_blocks(&contents, |entry| {
+            is_sorted &= previous <= entry.key.user_key && entry.key.user_key <= *keys.end();
+            previous = entry.key.user_key;
+        });
+        if !is_sorted {
+            return Ok(None);
+        }
+        if gaps.is_empty() {
+            return Ok(has_invalid_block(&contents).then(|| Remains::without_entries(keys)));
+        }
+        Ok(Some(Remains { keys, contents }))
+    }
+
+    fn without_entries(keys: RangeInclusive<Slice>) -> Remains {
+        Remains { keys, contents: Vec::new() }
+    }
+}
+
 /// Returns the first and the last key of a table, if its metadata is readable.
 fn keys_of(table: &TableFile) -> Option<RangeInclusive<Slice>> {
     let keys = table.open().ok()?.metadata.key_range.clone();
@@ -97,18 +126,6 @@ fn keys_between_neighbors(manifest: &Manifest, position: usize) -> Option<RangeI
     let (previous, next) = manifest.neighbors(position)?;
     let first = Some(successor(keys_of(previous)?.end())).filter(|key| key.len() <= MAX_KEY)?;
     Some(first..=keys_of(next)?.start().clone())
-}
-
-/// Returns true if invalid blocks of entries explain the damage of a table. Otherwise any of the valid ones may belong
-/// to another file.
-fn shows_gaps(contents: &[u8], keys: &RangeInclusive<Slice>) -> bool {
-    let mut previous = keys.start().clone();
-    let mut is_sorted = true;
-    let gaps = read_blocks(contents, |entry| {
-        is_sorted &= previous <= entry.key.user_key && entry.key.user_key <= *keys.end();
-        previous = entry.key.user_key;
-    });
-    is_sorted && !gaps.is_empty()
 }
 
 /// Returns the contents of a table, with zeros for what the disk cannot read.

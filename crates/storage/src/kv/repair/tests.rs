@@ -6,6 +6,8 @@ use crate::kv::tables::{TableWriter, Tables};
 use crate::kv::tree_files::{Manifest, manifest_path};
 use crate::kv::value::stamped;
 use crate::kv::{Store, StoreOptions, TxnOptions};
+use lsm_tree::table::Writer;
+use lsm_tree::{InternalValue, ValueType};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::path::PathBuf;
@@ -77,6 +79,16 @@ fn damage_filter(tree: &Path) -> TestResult {
     flip(&table.path(), filter.offset().0 as usize + 100)
 }
 
+/// Puts an intact file with the same ID and other keys in the place of a table.
+fn exchange_table(tree: &Path) -> TestResult {
+    let table = table(tree, 1)?;
+    fs::remove_file(table.path())?;
+    let mut writer = Writer::new(table.path(), table.id, 0)?;
+    writer.write(InternalValue::from_components(key(4, 0), MIDDLE_ROW, 0, ValueType::Value))?;
+    writer.finish()?;
+    Ok(())
+}
+
 fn delete_current(tree: &Path) -> TestResult {
     Ok(fs::remove_file(tree.join("current"))?)
 }
@@ -103,10 +115,11 @@ fn open_error(dir: &Path) -> Option<ErrorKind> {
 
 #[test]
 fn damage_loses_only_the_fragments_around_it() -> TestResult {
-    let cases: [(&str, Fault, Fragments); 9] = [
+    let cases: [(&str, Fault, Fragments); 10] = [
         ("block", |tree| damage_row(tree, MIDDLE_ROW), 4..=4),
         ("block of two fragments", |tree| damage_row(tree, FIRST_ROW), 3..=4),
         ("filter", damage_filter, 3..=5),
+        ("other table", exchange_table, 2..=6),
         ("missing table", |tree| Ok(fs::remove_file(table(tree, 1)?.path())?), 2..=6),
         ("truncation", |tree| Ok(File::options().write(true).open(table(tree, 1)?.path())?.set_len(9000)?), 2..=6),
         ("missing last table", |tree| Ok(fs::remove_file(table(tree, 2)?.path())?), ALL_FRAGMENTS),
