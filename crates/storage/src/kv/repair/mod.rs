@@ -30,8 +30,8 @@ use super::salvage::{ALL_FRAGMENTS, Fragments, fragment_of};
 use super::space::SITE_PREFIX;
 use super::survey::{OPENING_TABLE_BYTES, Survey, Tree};
 use super::tree_files::{LSM_DIRECTORY, TableFile, raise_version, tree_path};
-use crate::log;
 use crate::paced_reader::PacedReader;
+use crate::{log, page_cache};
 use atoll_model::{Error, ErrorKind, Result};
 use lsm_tree::SequenceNumberCounter;
 use std::fs::{self, File};
@@ -53,6 +53,8 @@ pub fn repair_trees(
     is_dispensable: &dyn Fn(&str) -> bool,
     give_up: &mut dyn FnMut(&StoppedSpace<'_>, &[Fragments]) -> Result<()>,
 ) -> Result<()> {
+    // After a failed flush, Linux keeps pages that the disk lacks. The repair's batches must not follow them.
+    page_cache::evict_directory(&dir.join(LSM_DIRECTORY), 0);
     let survey = find_damage(dir, is_suspect)?;
     let mut repairs = Vec::new();
     for (id, tree) in survey.trees.iter().filter(|(_, tree)| !tree.is_intact()) {
