@@ -40,8 +40,8 @@ impl Engine {
     fn open(lsm: &Path, workers: usize) -> Result<Engine> {
         let open = || -> fjall::Result<Engine> {
             let builder = Database::builder(lsm).worker_threads_unchecked(workers);
-            // Only a worker could end a stall.
-            let db = builder.disable_write_stalls(workers == 0).open()?;
+            // A stall would never end without a worker, or once further damage has stopped it.
+            let db = builder.disable_write_stalls(true).open()?;
             let metadata = db.keyspace(METADATA_TREE, KeyspaceCreateOptions::default)?;
             let records = db.keyspace(RECORDS_TREE, KeyspaceCreateOptions::default)?;
             let undo = db.keyspace(UNDO_TREE, KeyspaceCreateOptions::default)?;
