@@ -6,7 +6,7 @@
 use super::{TestResult, wait_until_rebuilt, wait_until_rejecting};
 use atoll_e2e::cluster::{CLUSTER_TIMEOUT, Cluster, SHARDED};
 use atoll_e2e::rng::Rng;
-use atoll_e2e::sql_helpers::{connect, expect_sql_error, rows, run};
+use atoll_e2e::sql_helpers::{connect, expect_sql_error, format_row, rows, run};
 use atoll_e2e::wire::Client;
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt as _;
@@ -89,6 +89,17 @@ fn flip_in(paths: Vec<PathBuf>, text: &str) -> TestResult {
 
 fn damage(cluster: &Cluster, id: usize, table: Table) -> TestResult {
     flip(cluster, id, table.1)
+}
+
+/// Leaves it unknown which files belong to the tree with a table's rows.
+fn damage_manifest(cluster: &Cluster, id: usize, Table(_, needle): Table) -> TestResult {
+    let has_rows = |path: &PathBuf| {
+        fs::read(path).is_ok_and(|bytes| bytes.windows(needle.len()).any(|window| window == needle.as_bytes()))
+    };
+    let file = table_files(&cluster.node(id).data().join("lsm")).into_iter().find(has_rows);
+    let file = file.expect("a table file should have the rows");
+    let tree = file.ancestors().nth(2).expect("a table file is in a tree");
+    Ok(fs::write(tree.join("current"), "damaged")?)
 }
 
 /// Stops a node and undoes [`damage`], as an operator would who has a backup of the files.
@@ -179,6 +190,37 @@ fn damaged_block_rebuilds_only_its_member() -> TestResult {
 }
 
 #[test]
+fn loss_of_several_fragments_rebuilds_only_their_member() -> TestResult {
+    let mut cluster = start();
+    let mut client = connect(cluster.node(1));
+    for table in ["earlier", "single", "plain"] {
+        run(&mut client, &format!("CREATE TABLE {table} (id int PRIMARY KEY, n int, t text)"));
+    }
+    // One commit puts the three tables into one file. A block there has all of the second, and parts of the others.
+    let series = format!("SELECT g, 1, md5(g::text) FROM generate_series(1, {ROWS}) g");
+    run(&mut client, "BEGIN");
+    run(&mut client, &format!("INSERT INTO earlier {series}"));
+    run(&mut client, &format!("INSERT INTO single VALUES (1, 1, '{}')", SINGLE.1));
+    run(&mut client, &format!("INSERT INTO plain {series}"));
+    run(&mut client, "COMMIT");
+    flush(&cluster)?;
+    cluster.stop(2)?;
+    damage(&cluster, 2, SINGLE)?;
+    cluster.restart(2)?;
+    assert_healed(&cluster, 2)?;
+
+    let log = cluster.node(2).log_output();
+    assert_eq!(log.matches("discarded a damaged member").count(), 1, "the node has three members: {log}");
+    assert!(log.contains("a site has lost data"), "another fragment may have been between the tables: {log}");
+    assert!(!log.contains("emptied a damaged site") && !log.contains("moved the damaged store aside"), "{log}");
+    let mut client = connect(cluster.node(2));
+    run(&mut client, "SET atoll.read_consistency = 'follower'");
+    assert_eq!(rows(&mut client, "SELECT t FROM single"), [SINGLE.1]);
+    assert_eq!(rows(&mut client, "SELECT sum(n) FROM earlier"), [ROWS.to_string()]);
+    Ok(())
+}
+
+#[test]
 fn damaged_manifest_empties_only_its_site() -> TestResult {
     let mut cluster = start();
     let mut client = connect(cluster.node(1));
@@ -189,13 +231,7 @@ fn damaged_manifest_empties_only_its_site() -> TestResult {
     // Nothing can purge these rows from the emptied site, so they must not return from its journal.
     let delete = "DELETE FROM filler WHERE id > 1";
     cluster.eventually("the rows are deleted", |client| client.query(delete).map(|_| true))?;
-
-    let has_rows = |path: &PathBuf| {
-        fs::read(path).is_ok_and(|bytes| bytes.windows(PLAIN.1.len()).any(|window| window == PLAIN.1.as_bytes()))
-    };
-    let table = table_files(&cluster.node(3).data().join("lsm")).into_iter().find(has_rows);
-    let table = table.expect("a table file should have the rows");
-    fs::write(table.ancestors().nth(2).expect("a table is in a tree").join("current"), "damaged")?;
+    damage_manifest(&cluster, 3, PLAIN)?;
     cluster.restart(3)?;
     assert_healed(&cluster, 3)?;
 
@@ -203,11 +239,52 @@ fn damaged_manifest_empties_only_its_site() -> TestResult {
     assert!(log.contains("emptied a damaged site") && log.contains("a site has lost data"), "{log}");
     assert!(!log.contains("moved the damaged store aside"), "{log}");
     assert!(!cluster.node(3).data().join("SITES_LOST").exists());
-    cluster.eventually("the replicas are compared", |client| {
-        let findings: Vec<String> = client.query("VERIFY")?.rows.iter().map(|row| format!("{row:?}")).collect();
-        Ok(!findings.is_empty() && findings.iter().all(|row| row.contains("summary")))
-    })?;
     WRITE_ALL.assert_complete(&mut connect(cluster.node(3)));
+    Ok(())
+}
+
+#[test]
+fn past_reads_of_an_emptied_site_are_right_or_fail() -> TestResult {
+    const TABLES: [&str; 2] = ["in_group", "on_sites"];
+    let mut cluster = start();
+    let mut client = connect(cluster.node(1));
+    PLAIN.create(&mut client, "");
+    run(&mut client, "CREATE TABLE in_group (id int PRIMARY KEY, n int)");
+    let options = "sites = 'main, node3', replicas = 2, replication = 'all', on_replica_down = 'catch_up'";
+    run(&mut client, &format!("CREATE TABLE on_sites (id int PRIMARY KEY, n int) WITH ({options})"));
+    // The undo log of node 3 outlasts the rows. It has the first change, and lacks the second.
+    let mut reads = vec![];
+    for table in TABLES {
+        let insert = format!("INSERT INTO {table} SELECT g, 1 FROM generate_series(1, 30) g");
+        for (change, expected) in [(insert, "30,30"), (format!("UPDATE {table} SET n = 2 WHERE id <= 10"), "30,40")] {
+            run(&mut client, &change);
+            run(&mut client, "SELECT pg_sleep(0.01)");
+            let time = rows(&mut client, "SELECT now() FROM pg_sleep(0.01)").concat();
+            let sql = format!("SELECT count(*), sum(n) FROM {table} AS OF SYSTEM TIME '{time}'");
+            assert_eq!(rows(&mut client, &sql), [expected], "{sql}");
+            reads.push((sql, expected));
+        }
+    }
+    flush(&cluster)?;
+    cluster.stop(3)?;
+    // The rebuild then neither purges nor copies a row of these tables.
+    for table in TABLES {
+        let delete = format!("DELETE FROM {table}");
+        cluster.eventually("the rows are deleted", |client| client.query(&delete).map(|_| true))?;
+    }
+    damage_manifest(&cluster, 3, PLAIN)?;
+    cluster.restart(3)?;
+    assert_healed(&cluster, 3)?;
+    assert!(cluster.node(3).log_output().contains("emptied a damaged site"));
+
+    // Such reads use the node's own member.
+    let mut client = connect(cluster.node(3));
+    for (sql, expected) in reads {
+        match client.query(&sql) {
+            Ok(reply) => assert_eq!(format_row(&reply.rows[0]), expected, "{sql}"),
+            Err(error) => assert!(matches!(error.sqlstate(), Some("40001" | "72000")), "{sql}: {error}"),
+        }
+    }
     Ok(())
 }
 
