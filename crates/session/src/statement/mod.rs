@@ -8,6 +8,7 @@ mod assumed_roles;
 pub(crate) mod audit;
 pub(crate) mod audit_state;
 mod cancel;
+mod changed_rows;
 pub(crate) mod channels;
 pub(crate) mod current_row;
 pub(crate) mod cursor_rows;

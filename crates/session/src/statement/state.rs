@@ -6,10 +6,10 @@
 use super::advisory::AdvisoryLocks;
 use super::assumed_roles::AssumedRoles;
 use super::audit_state::SessionAudit;
+use super::changed_rows::ChangedRows;
 use super::cursors::{Cursor, OpenCursors};
 use super::ddl_events::RunningDdl;
 use super::extension_script::ExtensionScript;
-use super::large_tables::ChangedRows;
 use super::named::NamedStatements;
 use super::new_graphs::NewGraphs;
 use super::pending::PendingSettings;

@@ -342,7 +342,7 @@ fn rows_are_staged_while_the_site_of_another_partition_is_down() -> TestResult {
     run_all(
         &mut client,
         "CREATE TABLE t (k int PRIMARY KEY) PARTITION BY LIST (k);
-         CREATE TABLE p PARTITION OF t FOR VALUES IN (1) TABLESPACE node1;
+         CREATE TABLE p PARTITION OF t FOR VALUES IN (1) TABLESPACE node2;
          CREATE TABLE far PARTITION OF t FOR VALUES IN (3) TABLESPACE node3;
          INSERT INTO t VALUES (1), (3); CREATE CHANGEFEED f FOR t INTO changes",
     );
