@@ -347,7 +347,7 @@ fn rows_are_staged_while_the_site_of_another_partition_is_down() -> TestResult {
          INSERT INTO t VALUES (1), (3); CREATE CHANGEFEED f FOR t INTO changes",
     );
     cluster.stop(3)?;
-    run(&mut connect_online(&cluster), "DROP TABLE p");
+    run(&mut connect_online(&cluster), "TRUNCATE p");
     cluster.restart(3)?;
     cluster.eventually("the topic can be read", |own| own.query("SELECT FROM changes").map(|_| true))?;
     take_events(&mut client, &["d|{k:1}|{k:1}"]);
