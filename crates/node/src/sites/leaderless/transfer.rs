@@ -108,10 +108,16 @@ impl Replicator {
         let replica = fragment_info.replica(local.site);
         let is_stand_in =
             *request == TransferRequest::Log || self.local_progress(fragment_info, local)?.role == ReplicaRole::StandIn;
+        let is_serving = fragment_info.allocation_status(local.site) == AllocationStatus::Serving;
         let mut message = self.next_message(&mut source).await?;
         let (header, mut chunk) = match decode::<FirstResponse>(&message)? {
             Some((header, chunk)) if !(is_stand_in && header.is_full) => (header, chunk),
-            None if !is_stand_in => return self.mark_void(&replica).await,
+            None if !is_stand_in && is_serving => return self.mark_void(&replica).await,
+            None if !is_stand_in => {
+                // Tombstones are purged without waiting for a stale replica, so it can return too far behind.
+                probes::rare("leaderless: a joining replica has missed purged deletions");
+                return self.store.mark_invalid(&replica).await;
+            }
             _ => {
                 return Err(unavailable(
                     "the stand-in for an unavailable replica is too far behind to accept more changes",
@@ -121,7 +127,7 @@ impl Replicator {
         if !matches!(request, TransferRequest::Since(_)) {
             self.store.clear(&replica, &header.progress.clock).await?;
             probes::rare("leaderless: a replica is cleared for a transfer");
-        } else if fragment_info.allocation_status(local.site) == AllocationStatus::Serving
+        } else if is_serving
             && !is_stand_in
             && header.progress.role != ReplicaRole::StandIn
             && self.store.has_lost(&replica, &header.progress.clock)?
