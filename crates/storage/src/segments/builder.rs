@@ -7,8 +7,8 @@
 //! Invariants:
 //! - A range is registered with the tracker before its snapshot is taken, so each write is in the file or in the log.
 //! - A file is synced before its range is installed and saved.
-//! - A build that nobody has requested starts only after scans or loads have processed half as many rows as have no
-//!   segment. Building therefore costs at most a constant factor of the work that it would have saved.
+//! - Scans and loads start a build only when their row count reaches half the number of rows without a segment. Such a
+//!   build therefore costs at most a constant factor of the work that it would have saved.
 
 use super::directory::{Directory, Piece};
 use super::read_ahead::read_ahead;
